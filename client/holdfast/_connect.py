@@ -15,7 +15,7 @@ from holdfast._process import fork_locks
 from holdfast._process.not_waiting import waits_by_default
 from holdfast._session.session import Session
 from holdfast._shared.network.api_token import ApiToken
-from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.channels import SESSION_PATIENCE, Channels
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
@@ -203,7 +203,9 @@ def check_settings(
 async def open_client(settings: Settings, *, wait: bool) -> Client:
     """A client with a new session in the running event loop. wait: until a node has answered."""
     name, namespace = settings.name, settings.namespace
-    channels = Channels(settings.credentials, settings.api_token, direct=settings.direct)
+    channels = Channels(
+        settings.credentials, settings.api_token, direct=settings.direct, patience=SESSION_PATIENCE
+    )
     near = (
         None if settings.near_cache is None else NearSession(name, channels, namespace, settings.near_cache)
     )

@@ -7,6 +7,8 @@ Invariants:
   permanent.
 - If the part's shard was split, merged or moved, the part continues immediately at the groups that serve its
   keys now. It is cut into several parts if necessary.
+- A watch that has a shard without a replica within reach is served as a whole by `_watch_relay.py`.
+- The session has the token of an event before the watch has the event.
 
 `watch.py` has the side that the program sees.
 
@@ -23,14 +25,17 @@ import warnings
 import weakref
 from typing import Any, Final
 
+from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import retry
 from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.transport_error import describe
 from holdfast._shared.protocol import wire
+from holdfast._watch_relay import WatchRelay, add_unknown
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard
 from holdfast.types import WatchPoint
 from holdfast.units import EVERYWHERE
 from holdfast.watch import Watch, WatchPart
@@ -49,6 +54,7 @@ class WatchSubscriptions:
         self._session = session
         self._loop = asyncio.get_running_loop()
         self._streams: dict[int, WatchStream] = {}  # by node
+        self._relays: dict[int, WatchRelay] = {}  # by the id of `Watch.parts`, which outlives the watch
         self._watches: weakref.WeakKeyDictionary[Watch, weakref.finalize[..., Watch]] = (
             weakref.WeakKeyDictionary()
         )
@@ -124,6 +130,12 @@ class WatchSubscriptions:
         watch = part.held()
         if watch is None or watch.over or part.paused or part not in watch.parts:
             return
+        relay = self._relays.get(id(watch.parts))
+        if relay is not None and relay.has_taken_over:
+            relay.resume()
+            return
+        if any(part in stream for stream in self._streams.values()):  # a timer from before a relay
+            return
         shard = self._session.map.at(watch.namespace, part.keys.start)
         if shard is not None and self._session.map.units_of(watch.namespace) != watch.units:
             message = f"namespace {watch.namespace!r} was deleted and created again: start a new watch"
@@ -134,13 +146,48 @@ class WatchSubscriptions:
             return
         part.in_snapshot = False
         part.group = shard.group
-        part.node = self._session.router.next_replica(shard, self._loop.time(), part.tried)
+        part.node = self._replica_for(part, watch, shard)
         stream = self._streams.get(part.node)
         if stream is None:
-            address = shard.address_of(part.node) or shard.replicas[0].address
+            known = self._session.streams.by_node.get(part.node)
+            address = known.address if known else shard.address_of(part.node) or shard.replicas[0].address
             stream = self._streams[part.node] = WatchStream(address, part.node, self._session, self)
             self._session.spawn(stream.run())
         stream.add(part)
+
+    def _replica_for(self, part: WatchPart, watch: Watch, shard: Shard) -> int:
+        """Starts a relay if none is within reach. The part keeps trying until that has taken over."""
+        router, streams, now = self._session.router, self._session.streams, self._loop.time()
+        node = router.next_replica(shard, now, part.tried)
+        if node in router.ready or not router.forwarders:
+            return node
+        streams.connect(router.unconnected([shard], now))
+        if not router.has_ready_replica(shard):
+            is_hopeless = not any(streams.is_within_reach(replica.node) for replica in shard.replicas)
+            if is_hopeless and id(watch.parts) not in self._relays:
+                self._relays[id(watch.parts)] = WatchRelay(self._session, watch, self)
+            return node
+        if streams.is_within_reach(node):
+            return node
+        part.tried |= 1 << node
+        return router.reader_of(shard, now)
+
+    def on_relay_start(self, parts: list[WatchPart]) -> None:
+        """The relay serves these parts from now on."""
+        self._unsubscribe(parts)
+
+    def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
+        """Subscribes the parts at replicas again, unless the failure is permanent."""
+        if self._relays.get(id(watch.parts)) is not relay:
+            return
+        del self._relays[id(watch.parts)]
+        if relay.has_taken_over:
+            for part in list(watch.parts):
+                self._resubscribe(part, watch, failure)
+        elif retry.is_final(failure.reason) or (
+            retry.is_of_limit(failure) and any(map(_is_new, watch.parts))
+        ):
+            watch.fail(failure)
 
     def receive(self, stream: WatchStream, part: WatchPart, response: wire.WatchResponse) -> None:
         """Passes a node's response to the part's watch."""
@@ -157,6 +204,8 @@ class WatchSubscriptions:
             point = WatchPoint(found.group, found.revision, b"", b"", token.cluster_id, incarnation)
             if part.point is not None and part.point.incarnation not in (0, incarnation):
                 part.point = None  # the node has sent a snapshot: the cluster was created again
+        if watch.shows_events and (response.events or response.caught_up):
+            self._add_to_seen(stream, part, response)
         if response.events or point is not None or response.caught_up:
             part.attempts = part.tried = 0
             watch.feed(part, wire.watch_events(response), point, caught_up=response.caught_up)
@@ -169,6 +218,12 @@ class WatchSubscriptions:
         elif watch.is_full(part):
             part.paused = True
             stream.cancel(part)
+
+    def _add_to_seen(self, stream: WatchStream, part: WatchPart, response: wire.WatchResponse) -> None:
+        if response.HasField("token") and stream.incarnation == self._session.token.incarnation:
+            self._session.seen.add(wire.token_entry(response.token))
+        else:
+            add_unknown(self._session, part.watch.namespace, part.keys)
 
     def _cancelled(self, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
         """The node has ended a subscription: subscribes again, unless the failure is permanent."""
@@ -205,9 +260,7 @@ class WatchSubscriptions:
             jitter=0.5,
             policy=retry.PERSISTENT,
         )
-        # A part that has never begun would miss changes while it waits for a place.
-        is_new = part.point is None and part.seen is None and not part.in_snapshot
-        if isinstance(decision, retry.GiveUp) or (is_new and retry.is_of_limit(failure)):
+        if isinstance(decision, retry.GiveUp) or (_is_new(part) and retry.is_of_limit(failure)):
             watch.fail(failure)
         elif self._has_moved(part, watch):
             part.attempts = part.tried = 0
@@ -255,7 +308,12 @@ class WatchSubscriptions:
         self.cancel(watch.parts)
 
     def cancel(self, parts: list[WatchPart]) -> None:
-        """Cancels the subscriptions of these parts."""
+        """Cancels the subscriptions and the relay of a watch, given its `parts`."""
+        if relay := self._relays.pop(id(parts), None):
+            relay.cancel()
+        self._unsubscribe(parts)
+
+    def _unsubscribe(self, parts: list[WatchPart]) -> None:
         for stream in list(self._streams.values()):
             for part in parts:
                 stream.cancel(part)
@@ -271,6 +329,11 @@ class WatchSubscriptions:
     def is_inherited(self) -> bool:
         """Whether this process was forked from the one that created the watches."""
         return self._session.process.is_inherited
+
+
+def _is_new(part: WatchPart) -> bool:
+    """Whether the part has never begun, so that it would miss changes while it waits for a place."""
+    return part.point is None and part.seen is None and not part.in_snapshot
 
 
 async def _start_when_connected(
@@ -324,6 +387,7 @@ class WatchStream:
     def __init__(self, address: str, node: int, session: Session, owner: WatchSubscriptions) -> None:
         self.node = node
         self.why = "closed by the node"  # why the stream ended
+        self.incarnation = session.token.incarnation
         self._address = address
         self._session = session
         self._owner = weakref.ref(owner)
@@ -337,6 +401,9 @@ class WatchStream:
         self._loop = asyncio.get_running_loop()
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._rpc: BytesStream | None = None
+
+    def __contains__(self, part: WatchPart) -> bool:
+        return part in self._numbers
 
     def add(self, part: WatchPart) -> None:
         """Subscribes a part from its point."""
@@ -355,6 +422,7 @@ class WatchStream:
                 watch.with_previous,
                 watch.keys_only,
                 places,
+                with_token=watch.shows_events,
             )
         )
 
@@ -392,6 +460,7 @@ class WatchStream:
         """Serves until the stream breaks, the node stops answering or the session closes."""
         writer: asyncio.Task[None] | None = None
         try:
+            await unary.reach(self._session, self._address)
             rpc = self._rpc = self._session.channels.open_watch(self._address)
             writer = self._loop.create_task(self._write(rpc))
             writer.add_done_callback(lambda _: rpc.cancel())
@@ -403,6 +472,8 @@ class WatchStream:
             if task is not None and task.cancelling():
                 raise
             self.why = "the node does not answer"
+        except HoldfastError as unreached:
+            self.why = str(unreached)
         except TimeoutError:
             self.why = f"no message for {MESSAGE_TIMEOUT_S:g} s"
         except Exception as exc:  # noqa: BLE001 - after any failure the parts are subscribed elsewhere

@@ -14,7 +14,8 @@ and ranges of keys, `_session` routes and retries, and `_shared/protocol/wire.py
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -701,19 +702,22 @@ class Client:
         Raises:
             HoldfastError: BAD_TOKEN: the session has used more key ranges than a token can hold (1024).
         """
-        if self._backend.token_full:
+        token = self._backend.seen.exported()
+        if token is None:
             message = "the session has used more key ranges than a token can hold (1024): make a new client"
             raise error(Reason.BAD_TOKEN, message)
-        return wire.token_bytes(self._backend.token)
+        return wire.token_bytes(token)
 
     def merge_token(self, token: bytes) -> None:
         """Adds the token of another session: reads at level SESSION now also see what that session has seen.
 
+        A token that claims more than the cluster has costs one LINEARIZABLE read in each shard that it names.
+
         Raises:
             HoldfastError: BAD_TOKEN: these bytes are not a token, or it belongs to another cluster.
         """
-        if not merge_token(self._backend.token, token):
-            self._backend.token_full = True
+        with _as_bad_token():
+            self._backend.seen.add_imported(wire.token_from_bytes(session_token(token)))
 
     async def aclose(self) -> None:
         """Closes the client and its watches. May be called more than once.
@@ -775,8 +779,14 @@ def checked_default_level(level: Level) -> Level:
 
 def merge_token(own: Token, other: bytes) -> bool:
     """Adds the token of another session. False: not all of it fits. Raises HoldfastError."""
-    try:
+    with _as_bad_token():
         return own.merge(wire.token_from_bytes(session_token(other)))
+
+
+@contextmanager
+def _as_bad_token() -> Iterator[None]:
+    try:
+        yield
     except BadTokenError as exc:
         raise error(Reason.BAD_TOKEN, str(exc), field="token") from exc
 

@@ -36,6 +36,7 @@ from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.call import WRITE, Answer
+from holdfast._session.seen import Seen
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import Compare, Step, key_bytes
@@ -124,8 +125,7 @@ class FakeBackend:
     def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace
         self.is_evicting = evicts
-        self.token = Token(CLUSTER_ID)
-        self.token_full = False
+        self.seen = Seen(Token(CLUSTER_ID))
         self.store = FakeStore()
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # of the latest document of each device
@@ -163,7 +163,7 @@ class FakeBackend:
             raise wire.failure(result.error, result.revision)
         index = self.store.revision
         start, end = self._shard(namespace).span()
-        self.token.raise_to(TokenEntry(start, end, GROUP, index))
+        self.seen.add(TokenEntry(start, end, GROUP, index))
         return result, Served(Level(level or Level.LINEARIZABLE), NODE, index, 0)
 
     @contextmanager

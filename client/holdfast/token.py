@@ -136,7 +136,7 @@ class Token:
 
     def covers(self, other: Token) -> bool:
         """Whether this token includes everything `other` has seen."""
-        return all(_covered(entry, self._overlapping(entry.start, entry.end)) for entry in other._entries)
+        return all(_covered(entry, self.overlapping(entry.start, entry.end)) for entry in other._entries)
 
     def standing(self, position: bytes, group: int, index: int) -> Standing:
         """Whether a replica of `group` that has applied `index` may serve `position`."""
@@ -156,14 +156,15 @@ class Token:
         None: a later group has served part of the range, so this group must not.
         """
         need = 0
-        for entry in self._overlapping(start, end):
+        for entry in self.overlapping(start, end):
             if entry.group > group:
                 return None
             if entry.group == group and entry.index > need:
                 need = entry.index
         return need
 
-    def _overlapping(self, start: bytes, end: bytes) -> list[TokenEntry]:
+    def overlapping(self, start: bytes, end: bytes) -> list[TokenEntry]:
+        """The entries that contain a position of [start, end)."""
         return self._entries[bisect_right(self._ends, start) : bisect_left(self._starts, end)]
 
     def _splice(self, entry: TokenEntry) -> bool:

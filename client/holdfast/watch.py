@@ -161,6 +161,9 @@ class Watch:
     it, or use it in an `async with` statement.
     """
 
+    shows_events = True
+    """Whether the program gets them, so that its SESSION reads must not be older."""
+
     def __init__(
         self,
         driver: WatchDriver,

@@ -16,7 +16,6 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
-from holdfast.token import Token
 from holdfast.types import Level, Served
 from holdfast.units import Units
 from holdfast_node import limits
@@ -51,7 +50,6 @@ class Cluster:
     """One node with all shards of a namespace. The backend of the client's range operations."""
 
     def __init__(self, units: Units, cuts: list[bytes]) -> None:
-        self.token, self.token_full = Token("test"), False
         self.units = units
         self._stamps = itertools.count(STAMP)
         self.map = ShardMap(1, [

@@ -19,7 +19,7 @@ from typing import Any, Final
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast._shared.link.link import Link
-from holdfast._shared.link.liveness import SLACK_MAX
+from holdfast._shared.link.liveness import SLACK_MAX, PeerLiveness
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2 as pb
@@ -59,6 +59,7 @@ class PeerLinks:
         self._links: dict[tuple[str, bytes], PeerLink] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._failed_at: dict[str, float] = {}  # by address, until the node answers again
+        self._given_up: dict[str, PeerLiveness] = {}  # by address, until the next link
         self._is_closed = False
         self.heard_at = -math.inf
 
@@ -74,6 +75,8 @@ class PeerLinks:
     def _open(self, address: str, session: bytes) -> PeerLink:
         link = self._links[address, session] = PeerLink(self, address, session)
         link.liveness.slack = SLACK_MAX if address in self._failed_at else 1.0
+        if given_up := self._given_up.pop(address, None):
+            link.liveness.continue_after(given_up)
         self._tasks.add(task := asyncio.create_task(link.run()))
         task.add_done_callback(self._tasks.discard)
         return link
@@ -100,6 +103,8 @@ class PeerLinks:
 
     def remove(self, link: PeerLink) -> None:
         """The link takes no more frames. The next frame opens a new one."""
+        if link.is_unreachable and link.was_welcomed:
+            self._given_up[link.address] = link.liveness
         if self._links.get((link.address, link.session)) is link:
             del self._links[link.address, link.session]
 

@@ -19,6 +19,8 @@ from typing import Any, Final
 
 import grpc
 import holdfast
+from holdfast._session.claims import Span
+from holdfast._session.seen import Seen
 from holdfast._shared import system
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials
@@ -27,6 +29,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast.errors import Reason, error
+from holdfast.keys import namespace_span
 from holdfast.shardmap import ShardMap
 from holdfast.token import Token
 from holdfast.types import Level, Outcome, Served, ServedByLease
@@ -66,10 +69,9 @@ class UnaryBackend:
     """Replaces the SDK's session. It knows no shards."""
 
     map: Final = ShardMap(0, ())
-    token_full = False
 
     def __init__(self, endpoints: str, new_channel: NewChannel | None = None) -> None:
-        self.token = Token()
+        self.seen = Seen(Token())
         credentials = find_credentials(None, endpoints)
         new_channel = new_channel or partial(_channel, credentials=credentials and credentials())
         self._channels = [new_channel(address) for address in endpoints.split(",")]
@@ -85,7 +87,9 @@ class UnaryBackend:
         operation.key = key
         request = request_of(namespace, operation)
         if level == Level.SESSION:
-            request.token.ParseFromString(wire.token_bytes(self.token))
+            request.token.ParseFromString(
+                wire.token_bytes(self.seen.token_for([Span(*namespace_span(namespace))]))
+            )
         elif not level and (sequence := next(self._writes)) % 2:
             not_after_ms = int(1000 * (system.wall() + timeout_s) + self._ahead_ms)
             name = pb.RequestId(session=self._session, sequence=sequence, not_after_ms=not_after_ms)
@@ -127,7 +131,7 @@ class UnaryBackend:
         return None
 
     def _learn(self, header: pb.Header) -> Served:
-        self.token.merge(wire.token_from_bytes(header.token.SerializeToString()))
+        self.seen.token.merge(wire.token_from_bytes(header.token.SerializeToString()))
         self._ahead_ms = header.stamp_ms - 1000 * system.wall()
         age_ms = header.age_ms if header.HasField("age_ms") else None
         kind = ServedByLease if header.by_lease else Served

@@ -43,7 +43,7 @@ async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[
     until = time.monotonic() + wait_s
     with _Display() as display:
         for attempt in itertools.count(1):
-            overview = await survey.overview(admin)
+            overview = await survey.overview(admin, directly=True)
             _add(seen, overview.replicas)  # release 0.1 always includes digests
             pending = [shard for shard in overview.groups if _compare(shard, seen).state == "unknown"]
             complete = [shard for shard in pending if _is_complete(shard, overview)]

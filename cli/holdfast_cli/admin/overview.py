@@ -28,6 +28,7 @@ REPLICA_FIELDS = (
     "role term commit_index applied_index last_index durable_index snapshot_index has_quorum revision keys"
     " bytes digest? stopped_because?"
 )
+_NOT_IN_BRIEF = ("last_index", "durable_index", "snapshot_index")
 
 
 def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
@@ -100,7 +101,8 @@ def unknown_replica_fields(node: int) -> Fields:
 
 def replica_fields(replica: NodeReplica) -> Fields:
     """The JSON fields of a replica."""
-    return {"node": replica.node, **json_fields(replica.status, REPLICA_FIELDS)}
+    fields = {"node": replica.node, **json_fields(replica.status, REPLICA_FIELDS)}
+    return fields | dict.fromkeys(_NOT_IN_BRIEF if replica.is_brief else ())
 
 
 def node_fields(node: Node) -> Fields:

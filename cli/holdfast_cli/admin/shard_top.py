@@ -94,7 +94,7 @@ async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
         try:
             return (await admin.at(node.address).list_hot_keys(pb.ListHotKeysRequest())).keys
         except HoldfastError:
-            note(f"node {node.id} did not answer: its share is missing")
+            note(f"node {node.id} did not answer: its share is missing ({node.address} cannot be reached)")
             return ()
 
     nodes, warnings = await survey.nodes(admin)

@@ -45,6 +45,8 @@ class Sources:
             except NoQuorumError as problem:
                 self._no_leader = problem
             else:
+                addresses = {each.node: each.address for shard in known.map.shards for each in shard.replicas}
+                await self._admin.note_nodes(addresses)
                 return known
         if not (copies := await self._copies()):
             raise self._no_leader

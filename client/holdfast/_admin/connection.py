@@ -5,32 +5,38 @@
 - A change goes to the first endpoint that can be reached, and only once: after a failure it may have been
   applied.
 - A refusal that names the leader is followed to the leader.
+- If the endpoints are a tunnel or a proxy, the address of a node may lead to another cluster. It is checked
+  before it gets a request.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
 import math
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from typing import Final, Self
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Self
 
 from grpc import StatusCode
 
 from holdfast._admin.failures import Failures
 from holdfast._admin.methods import Admin, Method, Request, Response
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.network.settings import Tls
 from holdfast._shared.network.transport_error import TransportError, error_of
+from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
+from holdfast.v1.cache_pb2 import Welcome
 
 ENDPOINT_TIMEOUT_S: Final = 2.0
 """How long one endpoint may take to answer a query, or to accept a connection."""
@@ -40,6 +46,26 @@ _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 
 # On a slow link, a ping waits behind the pages of a backup.
 _PATIENCE: Final = Patience(connect_s=ENDPOINT_TIMEOUT_S, ping_s=15.0)
+
+
+NEEDS_DIRECT: Final = (
+    "This needs a direct connection to the node, and its address cannot be reached from here"
+)
+
+
+class _Origin(NamedTuple):
+    """Which cluster a node belongs to."""
+
+    cluster_id: str
+    incarnation: int
+
+
+class _Proxy:
+    """What a connection and its copies know if its endpoints are not the addresses of nodes."""
+
+    def __init__(self, endpoints: Sequence[str]) -> None:
+        self.origin: _Origin | None = None  # None: they are, or it is not known
+        self.trusted = set(endpoints)
 
 
 class Connection(Admin):
@@ -61,6 +87,8 @@ class Connection(Admin):
         self.timeout_s = timeout_s
         self.routes: dict[str, str] = {}
         self._follows_leader = True
+        self._given = tuple(endpoints)
+        self._proxy = _Proxy(endpoints)
         self._channels = Channels(credentials, token, patience=_PATIENCE)
 
     @classmethod
@@ -94,6 +122,39 @@ class Connection(Admin):
         one.endpoints, one._follows_leader = [self.routes.get(address, address)], False
         return one
 
+    async def note_nodes(self, addresses: Mapping[int, str]) -> None:
+        """Takes the addresses of the nodes, by id, before any of them is called. Raises nothing.
+
+        If no endpoint is among them, it finds out which cluster and which node the endpoint leads to.
+        """
+        endpoint, proxy = self.endpoints[0], self._proxy
+        is_direct = not set(self._given).isdisjoint(addresses.values()) or endpoint.startswith("unix:")
+        if is_direct or proxy.origin is not None or endpoint not in self._given:
+            return
+        with contextlib.suppress(TransportError):
+            welcome = await self._welcome(endpoint)
+            proxy.origin = _Origin(welcome.cluster_id, welcome.incarnation)
+            if own := addresses.get(welcome.node):
+                try:
+                    await self._connect(own, HEDGE_S)
+                except TransportError:
+                    self.routes[own] = endpoint
+
+    async def _welcome(self, address: str) -> Welcome:
+        """The first message of a session, the only one that names the incarnation. Raises TransportError."""
+        stream = self._channels.open_stream(address)
+        try:
+            async with asyncio.timeout(ENDPOINT_TIMEOUT_S):
+                await stream.write(wire.hello(system.random_bytes(16), "an administrator"))
+                first = await stream.read()
+        except TimeoutError:
+            raise _timed_out() from None
+        finally:
+            stream.cancel()
+        if first is EOF:
+            raise TransportError(StatusCode.UNAVAILABLE, "closed before the welcome", was_sent=False)
+        return wire.StreamResponse.FromString(first).welcome
+
     async def call(
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
     ) -> Response:
@@ -124,6 +185,11 @@ class Connection(Admin):
         """
         address = self.endpoints[0]
         failures = Failures()
+        try:
+            await self._connect(address)
+        except TransportError as failure:
+            await self._note_failed_query(failures, address, failure, ENDPOINT_TIMEOUT_S)
+            raise failures.error("backups") from None
         call = self._channels.open_responses(address, rpc_of(request).path, request.SerializeToString())
         try:
             while isinstance(page := await asyncio.wait_for(call.read(), self.timeout_s), bytes):
@@ -145,7 +211,8 @@ class Connection(Admin):
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         """Raises TransportError."""
-        await self._look_up(address)
+        # On a slow link, connecting takes several round trips. Only a short timeout includes them.
+        await self._connect(address, timeout_s if timeout_s < ENDPOINT_TIMEOUT_S else None)
         limit_s = None if timeout_s == math.inf else timeout_s
         answer = await self._channels.call(address, method.path, request.SerializeToString(), limit_s)
         return method.response.FromString(answer)
@@ -193,17 +260,42 @@ class Connection(Admin):
                     continue
                 if failure.was_sent:
                     raise error_of(failure, address, is_write=True, trusts_status=True) from None
-            failures.add_silence(address, "accepts no connection", await self._channels.diagnose(address))
+            why = self._explained(address, "accepts no connection")
+            failures.add_silence(address, why, await self._channels.diagnose(address))
         raise failures.error(method.name)
 
     async def _look_up(self, address: str) -> None:
         """Waits for the name server, so that a slow one does not use up the short time of a query."""
         await self._channels.lookups.wait_for(address, self.timeout_s + ENDPOINT_TIMEOUT_S)
 
-    async def _connect(self, address: str) -> None:
-        """Connects first, so that a change has all of its time for the answer. Raises TransportError."""
+    async def _connect(self, address: str, limit_s: float | None = None) -> None:
+        """Connects first, so that a call has all of its time for the answer. Raises TransportError."""
         await self._look_up(address)
-        await self._channels.channel(address).connect()
+        try:
+            async with asyncio.timeout(limit_s):
+                await self._channels.channel(address).connect()
+                await self._check_origin(address)
+        except TimeoutError:
+            raise _timed_out() from None
+        except TransportError as failure:
+            if isinstance(failure.cause, TimeoutError):
+                raise _timed_out() from None
+            failure.was_sent = False
+            raise
+
+    async def _check_origin(self, address: str) -> None:
+        proxy = self._proxy
+        if proxy.origin is None or address in proxy.trusted:
+            return
+        welcome = await self._welcome(address)
+        if _Origin(welcome.cluster_id, welcome.incarnation) != proxy.origin:
+            raise TransportError(StatusCode.UNAVAILABLE, f"another cluster, {welcome.cluster_id!r}, is there")
+        proxy.trusted.add(address)
+
+    def _explained(self, address: str, why: str) -> str:
+        """Behind a proxy, a node that does not answer may well be running."""
+        is_behind_proxy = self._proxy.origin is not None and address not in self._proxy.trusted
+        return f"{why}. {NEEDS_DIRECT}" if is_behind_proxy else why
 
     async def _note_failed_query(
         self, failures: Failures, address: str, failure: TransportError, timeout_s: float
@@ -214,9 +306,16 @@ class Connection(Admin):
         elif (refusal := failure.node_error) is not None:
             failures.add_refusal(refusal)
         elif failure.status is StatusCode.DEADLINE_EXCEEDED:
-            failures.add_silence(address, f"did not answer within {timeout_s:g} s")
+            failures.add_silence(address, self._explained(address, f"did not answer within {timeout_s:g} s"))
         elif isinstance(failure.cause, ConnectionRefusedError):
-            failures.add_silence(address, "refuses connections: it is stopped or still starting")
+            why = "refuses connections: it is stopped or still starting"
+            failures.add_silence(address, self._explained(address, why))
         else:
             why = f"did not answer: {failure.details or failure.status.name}"
-            failures.add_silence(address, why, await self._channels.diagnose(address))
+            failures.add_silence(
+                address, self._explained(address, why), await self._channels.diagnose(address)
+            )
+
+
+def _timed_out() -> TransportError:
+    return TransportError(StatusCode.DEADLINE_EXCEEDED, "no connection in time", was_sent=False)

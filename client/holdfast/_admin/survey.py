@@ -1,15 +1,18 @@
 """Asks every node what it has, and joins the answers with the shard map.
 
-A node that does not answer leaves a gap: it is named with the reason, and the others' answers count.
+A node that does not answer leaves a gap: it is named with the reason, and the others' answers count. If only
+this client cannot reach it, the node that was asked first reports on its replicas.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from holdfast._admin.connection import Connection
+from holdfast._admin.connection import NEEDS_DIRECT, Connection
 from holdfast._admin.failures import why_unanswered
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.shard_messages import shard_of
@@ -20,6 +23,7 @@ from holdfast.v1.cluster_pb2 import GetStatusRequest
 
 MAP_READS_MAX: Final = 3
 """A split, merge or move may end between the answers that make an overview. Then they are read again."""
+GROUPS_AT_ONCE: Final = 32
 
 
 class Replicas(NamedTuple):
@@ -30,10 +34,12 @@ class Replicas(NamedTuple):
     reported: tuple[tuple[int, str], ...]
 
 
-async def overview(admin: Connection, *, with_disks: bool = False) -> Overview:
+async def overview(admin: Connection, *, with_disks: bool = False, directly: bool = False) -> Overview:
     """Asks one node for the map and the nodes, then every node for its replicas.
 
     It also asks nodes that another one reports as down: only the connection between the two may be broken.
+
+    directly: the caller needs a connection to each node, so what another node reports of it does not count.
     """
     for _ in range(MAP_READS_MAX):
         mapped, (known, warnings) = await asyncio.gather(
@@ -46,15 +52,48 @@ async def overview(admin: Connection, *, with_disks: bool = False) -> Overview:
             mapped.cluster_id, shards.epoch, list(shards.shards), known, own.found, group, own.unanswered,
             own.reported, warnings,
         )  # fmt: skip
+        with contextlib.suppress(HoldfastError):  # the gaps remain
+            found = await _completed(admin, found, directly=directly)
         if not found.lacks_replicas():
             break
     return found
+
+
+async def _completed(admin: Connection, found: Overview, *, directly: bool) -> Overview:
+    """Fills the gaps of nodes that answer another node, but not this client."""
+    silent = {node.id for node in found.nodes if node.id in found.unanswered and node.state == node.STATE_UP}
+    if not silent:
+        return found
+    status = await admin.get_status(GetStatusRequest())
+    distant = silent & {node.id for node in status.nodes if node.state == node.STATE_UP and not node.problem}
+    if directly:
+        explained = dict.fromkeys(distant, f"is up. {NEEDS_DIRECT}")
+        return dataclasses.replace(found, unanswered=found.unanswered | explained)
+    groups = [shard.group for shard in found.groups if distant.intersection(found.unanswered_of(shard))]
+    reported: list[NodeReplica] = []
+    for at in range(0, len(groups), GROUPS_AT_ONCE):
+        requests = (GetStatusRequest(group=group) for group in groups[at : at + GROUPS_AT_ONCE])
+        for answer in await asyncio.gather(*map(admin.get_status, requests)):
+            own = (node for node in sorted(answer.replicas) if node in distant)
+            reported += (NodeReplica(node, answer.replicas[node]) for node in own)
+    return dataclasses.replace(
+        found,
+        replicas=sorted([*found.replicas, *reported], key=lambda replica: replica.node),
+        unanswered={node: why for node, why in found.unanswered.items() if node not in distant},
+        warnings=(*found.warnings, *_distant_nodes(found.nodes, distant, status.node)),
+    )
+
+
+def _distant_nodes(known: Sequence[pb.Node], distant: set[int], witness: int) -> Iterator[str]:
+    if names := ", ".join(f"{node.id} ({node.address})" for node in known if node.id in distant):
+        yield f"these nodes cannot be reached from here, and are shown as node {witness} sees them: {names}"
 
 
 async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb.Node], tuple[str, ...]]:
     """All nodes, ordered by id, and warnings about them. with_disks: also `disk` and `runs`."""
     listing = admin.list_nodes(pb.ListNodesRequest())
     answer, own = await asyncio.gather(listing, _own_states(admin)) if with_disks else (await listing, {})
+    await admin.note_nodes({node.id: node.address for node in answer.nodes if node.address})
     for node in answer.nodes:
         node.MergeFrom(own.get(node.id, pb.Node()))
     return sorted(answer.nodes, key=lambda node: node.id), (*_open_nodes(answer.nodes), *answer.warnings)
@@ -81,9 +120,12 @@ async def replicas(
         if not node.address:
             return "has no known address"
         try:
-            return await admin.at(node.address).list_replicas(request)
+            answer = await admin.at(node.address).list_replicas(request)
         except HoldfastError as problem:
             return why_unanswered(problem)
+        if node.address in admin.routes and answer.node != node.id:  # a proxy has chosen another node
+            return f"did not answer. {NEEDS_DIRECT}"
+        return answer
 
     ordered = sorted(asked, key=lambda node: node.id)
     found: list[NodeReplica] = []

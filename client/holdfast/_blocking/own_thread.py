@@ -130,7 +130,7 @@ class OwnThread:
             if timeout_s >= CHECK_INTERVAL_S and wire.size_of(kind) <= KIND_BYTES_MAX:
                 with self._thread.turn:
                     prepared = session.prepare(namespace, where, key, kind, level, timeout_s)
-                    header = session.frame_header(prepared is not None and level == SESSION)
+                    header = session.frame_header([prepared[0]] if prepared and level == SESSION else ())
                 if prepared is not None:
                     return self._attempt(*prepared, header)
         finally:
@@ -206,6 +206,8 @@ class OwnThread:
             line.socket.close()
         # A socket of gevent can only be used in one thread.
         if target is None or call.started < self._dial_at or socket.socket.__module__ != "socket":
+            return None
+        if stream.liveness.round_trip_s > DIAL_S:
             return None
         self.close(only_ended=True)
         with self._thread.turn:

@@ -19,12 +19,12 @@ from dataclasses import dataclass
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from holdfast._session.call import WRITE, Answer
+from holdfast._session.seen import Seen
 from holdfast._shared.protocol import wire
 from holdfast._shared.retry import backoff_ms
 from holdfast.errors import HoldfastError, InvalidTypeError, Reason, RefusedError, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
-from holdfast.token import Token
 from holdfast.types import Item, Level, Page
 from holdfast.units import EVERYWHERE, ORDERED
 
@@ -38,8 +38,7 @@ _MAP_CHANGED: Final = frozenset({Reason.WRONG_SHARD, Reason.CROSS_SHARD})
 class Backend(Protocol):
     """Executes operations: a `Session`, or the fake of testing.py."""
 
-    token: Token
-    token_full: bool
+    seen: Seen
     has_queues: bool
 
     @property

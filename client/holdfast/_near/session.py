@@ -58,6 +58,8 @@ class _Load(NamedTuple):
 class _Changes(Watch):
     """A watch without a reader: it reports each key at once, before any later proof."""
 
+    shows_events = False
+
     def __init__(
         self, driver: WatchSubscriptions, namespace: str, prefix: bytes, forget: Callable[[bytes], None]
     ) -> None:

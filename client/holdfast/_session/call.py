@@ -12,9 +12,11 @@ from typing import Any, Final
 from holdfast._shared.protocol import wire
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
 from holdfast.types import Level, Outcome, Served
 
 WRITE: Final = 0  # Call.level of everything that is not a read
+LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 SESSION: Final = int(Level.SESSION)
 
 Answer = tuple[Any, Served]
@@ -32,14 +34,16 @@ class Frame:
     Attributes:
         unanswered: how many of its operations have no answer yet.
         groups: those that it has operations for, and that have not answered yet.
+        claims: `Claims.count` when it was packed.
     """
 
-    __slots__ = ("groups", "packed_at", "unanswered")
+    __slots__ = ("claims", "groups", "packed_at", "unanswered")
 
     def __init__(self, unanswered: int, packed_at: float) -> None:
         self.unanswered = unanswered
         self.packed_at = packed_at
         self.groups: set[int] = set()
+        self.claims = 0
 
 
 class Call(asyncio.Future[Answer]):
@@ -53,6 +57,7 @@ class Call(asyncio.Future[Answer]):
         "frame",
         "group",
         "in_doubt",
+        "is_forwarded",
         "is_place",
         "key",
         "kind",
@@ -61,6 +66,7 @@ class Call(asyncio.Future[Answer]):
         "node",
         "not_after",
         "paced",
+        "places",
         "queued_at",
         "sequence",
         "started",
@@ -68,6 +74,8 @@ class Call(asyncio.Future[Answer]):
         "tried",
         "where",
     )
+    places: KeyRange
+    """Of a SESSION read that has a route: a range that contains what it reads."""
 
     def __init__(
         self,
@@ -103,6 +111,7 @@ class Call(asyncio.Future[Answer]):
         self.tried = 0  # bit set of the nodes that failed it
         self.node = 0  # the last node asked
         self.group = 0  # the group that node was asked for
+        self.is_forwarded = False  # that node takes it to the shard
         self.in_doubt = False  # an attempt may have taken effect
         self.failures: Attempts | None = None  # made at the first one, which most calls never have
 
@@ -110,6 +119,11 @@ class Call(asyncio.Future[Answer]):
         """The call as an operation of its own."""
         tail = b"" if self.level else wire.not_after(self.not_after)
         return wire.operation(self.sequence, self.key, tail, wire.encoded(self.kind))
+
+    def make_linearizable(self) -> None:
+        """For a SESSION read that no token can serve."""
+        self.level = Level.LINEARIZABLE
+        self.kind = wire.as_linearizable(wire.encoded(self.kind))
 
     def final_outcome(self, failure: HoldfastError) -> Outcome | None:
         """Whether the operation had an effect, if it ends with this failure: refused only if every attempt
@@ -122,13 +136,18 @@ class Call(asyncio.Future[Answer]):
         outcome = Outcome.UNKNOWN if in_doubt else failure.outcome
         return Outcome.REFUSED if outcome is Outcome.UNKNOWN and wire.only_reads(self.kind) else outcome
 
-    def deadline_error(self, connection_failure: str) -> HoldfastError:
-        """The most telling error for a call without an answer. connection_failure: the session's latest."""
+    def deadline_error(self, connection_failure: str, unreached: str = "") -> HoldfastError:
+        """The most telling error for a call without an answer.
+
+        connection_failure: the session's latest. unreached: the address whose connection the call waits for.
+        """
         message = f"no answer within {self.deadline - self.started:g} s"
         if self.frame is not None:
             message += f" (sent to node {self.node})"
         elif cause := (self.failures and self.failures.last) or connection_failure:
             message += f" (last failure: {cause})"
+        if unreached:
+            message += f"; node {self.node} at {unreached} cannot be reached"
         late = error(
             Reason.DEADLINE, message, outcome=Outcome.REFUSED if self.frame is None else Outcome.UNKNOWN
         )

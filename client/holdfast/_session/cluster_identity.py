@@ -5,11 +5,14 @@ are rejected one by one. Once a majority of the nodes belongs to another cluster
 itself. Calls then fail immediately with an explanation, instead of retrying until their deadline.
 
 A cluster that was created again under its old name is a new incarnation. The session follows it.
+
+Behind a tunnel or a load balancer, the addresses of the map may always have led to another cluster. So what
+answers there counts only if an endpoint leads to another cluster too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from holdfast.errors import ClientUnusableError, Reason, error
 from holdfast.token import FIRST_INCARNATION, Token, other_origin
@@ -19,6 +22,7 @@ class ClusterIdentity:
     """Which cluster a session belongs to, and which addresses belong to another one now."""
 
     def __init__(self) -> None:
+        self.endpoints: Sequence[str] = ()
         # By address, of rejected nodes. Cleared when a node of ours answers.
         self._others: dict[str, str] = {}
         self._incarnations: dict[str, int] = {}
@@ -40,6 +44,14 @@ class ClusterIdentity:
         self._others.clear()
         self._incarnations.clear()
 
+    def is_behind_proxy(self, nodes: Mapping[int, str]) -> bool:
+        """Whether no endpoint is the address of a node."""
+        return bool(self.endpoints) and set(self.endpoints).isdisjoint(nodes.values())
+
+    def _may_be_replaced(self, nodes: Mapping[int, str]) -> bool:
+        rejected = self._others.keys() | self._incarnations.keys()
+        return not (self.is_behind_proxy(nodes) and rejected.isdisjoint(self.endpoints))
+
     def is_successor(self, token: Token, address: str, nodes: Mapping[int, str]) -> bool:
         """Whether the rejected node at `address` is of an incarnation that has replaced the token's.
 
@@ -47,7 +59,7 @@ class ClusterIdentity:
         clock was wrong. Otherwise it is a node that was left running.
         """
         found = self._incarnations.get(address)
-        if found is None or address in self._others:
+        if found is None or address in self._others or not self._may_be_replaced(nodes):
             return False
         alike = sum(self._incarnations.get(other) == found for other in nodes.values())
         return found > token.incarnation or 2 * alike > len(nodes)
@@ -58,7 +70,7 @@ class ClusterIdentity:
         """The error for all calls if another cluster answers at the addresses of most nodes; otherwise
         None.
         """
-        if not self._others:
+        if not self._others or not self._may_be_replaced(nodes()):
             return None
         addresses = set(nodes().values())
         others = sorted(addresses & self._others.keys())

@@ -62,7 +62,8 @@ class MapRefresh:
             if not ready:
                 self._streams.retry_endpoints()  # a node's welcome has the map too
                 return
-            _, newer = await self._channels.get_map(address or random.choice(ready).address, GET_MAP_S)
+            timeout_s = GET_MAP_S + self._streams.connect_s()
+            _, newer = await self._channels.get_map(address or random.choice(ready).address, timeout_s)
             self._listener.learn_map(newer)
         except Exception as exc:  # noqa: BLE001 - a failed request changes nothing
             self._listener.note_connection_failure(f"map: {describe(exc)}")

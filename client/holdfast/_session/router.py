@@ -4,6 +4,8 @@ Invariants:
 
 - A node that failed is not chosen while another replica may answer, but it is never excluded for good. A
   replica that refused a read gets no more reads until its next turn.
+- A leader without a stream stays the leader while a node forwards. One that has just gone silent does not:
+  a node that forwarded to it would wait for it once more, while the others elect a new one.
 - The latest known group serves a key: group ids only grow over the life of a key. So groups learned from a
   WRONG_SHARD answer replace those of any map that does not know them yet, even if only some are known.
 
@@ -52,6 +54,8 @@ class Router:
         self.map = ShardMap(0, ())
         self.is_restricted = False  # the map has only the namespaces that the user has rights to
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
+        self.forwarders: set[int] = set()  # those of them that take operations to any shard
+        self.reached: set[int] = set()  # nodes that have ever been ready
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
         self._lost_at: dict[int, float] = {}  # node -> when its latest stream ended
@@ -59,6 +63,7 @@ class Router:
         self._unresponsive: set[int] = set()  # ready nodes that owe answers and send none
         self._readers: dict[int, tuple[int, ...]] = {}  # group -> ready replicas, cached
         self._new_until: dict[int, float] = {}  # group -> until when it counts as new
+        self._spread = turn  # so that clients choose different nodes among equal ones
         self._turn = turn  # advances with every call of next_replica
         self._reader_turn = turn  # advances with time, not with next_replica
         self._reader_turn_ends = float("-inf")  # monotonic seconds
@@ -124,8 +129,9 @@ class Router:
     # ---- leaders ----
 
     def learn_leader(self, group: int, node: int, reported_by: int) -> None:
-        """Records a group's leader. Only the leader itself can correct a leader that is already known."""
-        if node == reported_by or group not in self._leaders:
+        """Records a group's leader. Only the leader itself can correct a known one that can be asked."""
+        known = self._leaders.get(group)
+        if node == reported_by or known is None or (self.forwarders and known not in self.ready):
             self._leaders[group] = node
 
     def learn_from_failure(self, failure: HoldfastError, shard: Shard, node: int, now: float) -> bool:
@@ -147,7 +153,7 @@ class Router:
         """`node` reported that it does not lead. True: it named another node that can be asked."""
         self.forget_leader(shard.group, node)
         hint = next((r.node for r in shard.replicas if r.address == leader_address), None)
-        if hint is None or hint == node or (hint not in self.ready and self.is_suspect(hint, now)):
+        if hint is None or hint == node or not self._may_lead(hint, now):
             return False
         self._leaders[shard.group] = hint
         return True
@@ -156,6 +162,15 @@ class Router:
         """`node` cannot act as the group's leader. The next call asks other replicas."""
         if self._leaders.get(group) == node:
             del self._leaders[group]
+
+    def forwarding_failed(self, failure: HoldfastError, shard: Shard) -> None:
+        """A node has not found a leader for the shard either."""
+        if failure.reason in _CANNOT_LEAD or failure.reason is Reason.NOT_LEADER:
+            self._leaders.pop(shard.group, None)
+
+    def _may_lead(self, node: int, now: float) -> bool:
+        """Whether to choose the node if it is said to lead."""
+        return not self._is_down(node, now) or self.may_bypass(node, now)
 
     def leader_of(self, shard: Shard, now: float, tried: int = 0) -> int:
         """The node for writes and linearizable reads: the leader, or a replica that may know it.
@@ -166,9 +181,37 @@ class Router:
             tried: bit set of nodes that failed the call. If no leader is known, others are preferred.
         """
         node = self._leaders.get(shard.group)
-        if node is not None and (node in self.ready or not self.is_suspect(node, now)):
+        if node is not None and (node in self.ready or self._may_lead(node, now)):
             return node
         return self.next_replica(shard, now, tried)
+
+    # ---- nodes without a stream ----
+
+    def may_bypass(self, node: int, now: float) -> bool:
+        """Whether the node has no stream, and another one can take its calls."""
+        has_just_gone_silent = now < self._failed_from.get(node, now)
+        return bool(self.forwarders) and node not in self.ready and not has_just_gone_silent
+
+    def distant_leader(self, shard: Shard, now: float) -> int:
+        """The shard's leader, if it is reached by forwarding. Otherwise 0."""
+        node = self._leaders.get(shard.group, 0)
+        return node if node and self.may_bypass(node, now) else 0
+
+    def has_ready_replica(self, shard: Shard) -> bool:
+        """Whether any replica of the shard has a stream."""
+        return bool(self._readers_of(shard))
+
+    def stand_in(self, shard: Shard, now: float, tried: int = 0) -> int:
+        """The node that takes the place of one that is bypassed. A replica is preferred: it knows the leader.
+
+        The choice is stable, so that calls share frames.
+        """
+
+        def rank(node: int) -> tuple[bool | int, ...]:
+            is_doubtful = node in self._unresponsive or self.is_suspect(node, now)
+            return shard.address_of(node) is None, bool(tried >> node & 1), is_doubtful, node ^ self._spread
+
+        return min(self.forwarders, key=rank)
 
     # ---- replicas ----
 
@@ -245,9 +288,12 @@ class Router:
 
     # ---- health ----
 
-    def mark_ready(self, node: int) -> None:
+    def mark_ready(self, node: int, *, forwards: bool = False) -> None:
         """The node has accepted a new stream."""
         self.ready.add(node)
+        self.reached.add(node)
+        if forwards:
+            self.forwarders.add(node)
         self._readers.clear()
 
     def mark_healthy(self, node: int) -> None:
@@ -270,15 +316,18 @@ class Router:
         """The node's stream has ended. Other replicas are preferred until it accepts a new one."""
         silent_until = now + SILENT_S if node in self.ready else self._failed_from.get(node, now)
         self._failed_from[node] = max(now, silent_until) if was_unresponsive else now
+        was_ready = node in self.ready
         self.ready.discard(node)
+        self.forwarders.discard(node)
         self._unresponsive.discard(node)
         self._readers.clear()
         self._lost_at[node] = now
         failures = self.failures_in_a_row(node) + 1
         pause = SUSPECT_S_MAX if was_unresponsive else SUSPECT_S_MIN * 2.0 ** min(failures - 1, 10)
         self._suspect[node] = (now + min(SUSPECT_S_MAX, pause), failures)
-        for group in [g for g, leader in self._leaders.items() if leader == node]:
-            del self._leaders[group]
+        if was_ready or not self.forwarders:
+            for group in [g for g, leader in self._leaders.items() if leader == node]:
+                del self._leaders[group]
 
     def is_suspect(self, node: int, now: float) -> bool:
         """Whether the node failed a moment ago."""

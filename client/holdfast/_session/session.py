@@ -12,6 +12,8 @@ Invariants:
 If a shard splits, merges or moves during an operation, the old group's answer names its successors. The
 operation is sent to them in the same turn of the event loop.
 
+An operation for a node without a stream goes to one that forwards it.
+
 The meaning of operations is in `client.py`. See docs/design/client-session.md.
 """
 
@@ -26,16 +28,20 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from holdfast._process import fork_guard
 from holdfast._session import unary
-from holdfast._session.call import SESSION, WRITE, Answer, Call, Deadlines, HedgedRead
+from holdfast._session.call import LINEARIZABLE, SESSION, WRITE, Answer, Call, Deadlines, Frame, HedgedRead
+from holdfast._session.claims import Span
 from holdfast._session.cluster_identity import ClusterIdentity
 from holdfast._session.connection_failures import ConnectionFailures
+from holdfast._session.forwarded_writes import ForwardedWrites
 from holdfast._session.map_refresh import MapRefresh
 from holdfast._session.retry_queue import RetryQueue
 from holdfast._session.router import Router
+from holdfast._session.seen import Seen, span_of
 from holdfast._session.session_log import LOGGER, SessionLog
 from holdfast._session.streams.stream import NodeStream
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared import retry, system
+from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast._shared.network.channels import Channels
@@ -43,7 +49,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms, wall_ahead_ms
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
-from holdfast.token import BadTokenError, Token
+from holdfast.token import Token
 from holdfast.types import Level, Outcome, Served, ServedByLease, ServedDirectly, ServedDirectlyByLease
 
 if TYPE_CHECKING:
@@ -55,13 +61,13 @@ CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a str
 FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
 MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a handshake each time
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
-LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 POLICY_VALID_S: Final = 60.0
 PACED_SHARE: Final = 0.2
 """After this part of its time, a call of a list that a limit refuses goes back to the list, which repeats it.
 
 If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
 """
+_NOT_UP_TO_TOKEN: Final = frozenset({Reason.LAGGING, Reason.WRONG_SHARD})
 _SERVED: Final = ((Served, ServedByLease), (ServedDirectly, ServedDirectlyByLease))
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
@@ -79,14 +85,24 @@ def _tracer() -> Tracer | None:
         return None
 
 
+def _leaders_named(failure: HoldfastError, shard: Shard) -> dict[int, str]:
+    """The id and address of the replica that a NOT_LEADER names, if any."""
+    named = failure.leader if failure.reason is Reason.NOT_LEADER else ""
+    return {replica.node: replica.address for replica in shard.replicas if replica.address == named}
+
+
+def _with_unreachable_leader(failure: HoldfastError) -> HoldfastError:
+    message = f"{failure.message}; the leader at {failure.leader} cannot be reached from this client"
+    return error(failure.reason, message, outcome=failure.outcome, field=failure.field, leader=failure.leader)
+
+
 class Session:
     """One client's session with a cluster. Create it in the event loop that will use it."""
 
     def __init__(self, name: str = "", token: Token | None = None, channels: Channels | None = None) -> None:
         self.process = fork_guard.OwnerProcess()
         self.id = system.random_bytes(16)
-        self.token = token or Token()
-        self.token_full = False  # the token has no more room: SESSION reads become LINEARIZABLE
+        self.seen = Seen(token or Token())
         self.router = Router(int.from_bytes(self.id[:4]))
         self.channels = channels or Channels()
         self.closed = False
@@ -102,6 +118,7 @@ class Session:
         self.streams = StreamPool(self.router, self.channels, self.spawn, self._make_stream)
         self._map_refresh = MapRefresh(self.streams, self.channels, self)
         self._retry_queue = RetryQueue(self._loop, self._route_all)
+        self._forwarded = ForwardedWrites(self._route_all)
         self._budget = retry.RetryBudget()
         self.log = SessionLog(lambda: [*self._writes.values(), *self._reads.values()])
         self._random = random.Random(self.id)
@@ -116,11 +133,16 @@ class Session:
         self._dialer = DirectDialer(self.channels)
         self._closing: asyncio.Task[None] | None = None
 
+    @property
+    def token(self) -> Token:
+        """That of the session's own answers. It also names the cluster and its incarnation."""
+        return self.seen.token
+
     # ---- life cycle ----
 
     def start(self, endpoints: Sequence[str], source: str = "") -> None:
         """Connects in the background. source: where the endpoints come from, for errors."""
-        self.streams.endpoints = endpoints
+        self.streams.endpoints = self._identity.endpoints = endpoints
         self._failures.begin(endpoints, source)
         self.spawn(self._connect_first())
 
@@ -201,8 +223,6 @@ class Session:
         if self.closed or self.process.forks != fork_guard.count():
             self.check_usable()
         now = self._loop.time()
-        if self.token_full and level == SESSION:
-            level, kind = Level.LINEARIZABLE, wire.as_linearizable(wire.encoded(kind))
         self._sequence = sequence = self._sequence + 1
         table = self._reads if level else self._writes
         deadline = now + timeout_s
@@ -229,7 +249,9 @@ class Session:
         It does not touch the event loop. The caller removes the call from its table, or gives it to `adopt`.
         """
         shard, now = self.router.map.locate(namespace, where), self._loop.time()
-        if shard is None or self.closed or self.token_full or self._writes or self._reads:
+        if shard is None or self.closed or self._writes or self._reads:
+            return None
+        if level == SESSION and (self.seen.is_full or self.seen.is_claimed(Span(*shard.span()))):
             return None
         is_weak = level > LINEARIZABLE
         if is_weak and now >= self._connect_at:
@@ -244,6 +266,7 @@ class Session:
             self._loop, self.next_sequence(), namespace, where, key, kind, level, now, now + timeout_s, table
         )
         call.node, call.group = stream.node, shard.group
+        call.places = shard.range
         if not level:
             call.not_after = int(self._group_clocks.stamp_at(shard.group, elapsed_ms() + 1000 * timeout_s))
         table[call.sequence] = call
@@ -278,35 +301,74 @@ class Session:
             else known.locate(call.namespace, call.where)
         )
         if shard is None:
-            if self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
-                call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the right may be new
-                self.refresh_map()
-                self._retry_queue.add(call, retry.BACKOFF_MS_MAX / 1000, has_hint=False)
-            elif self.has_connected:
-                self._retry_or_fail(call, self.router.missing(call.namespace))
-            elif mistake := self._failures.mistake():
-                self._fail(call, mistake)
+            self._route_without_shard(call)
             return
+        if call.level == SESSION:
+            self._prepare_session_read(call, shard)
         if call.level > LINEARIZABLE:
-            node = self.router.reader_of(shard, now, call.tried)
-            if now >= self._connect_at:
-                self._connect_at = now + CONNECT_PAUSE_S
-                self.streams.connect(self.router.unconnected(self.router.map.shards, now))
+            node = self._reader_for(call, shard, now)
         else:
             node = self.router.leader_of(shard, now, call.tried)
         call.node = node
         call.group = shard.group
+        call.is_forwarded = False
         stream = self.streams.by_node.get(node)
-        if stream is None:
-            stream = self.streams.open(shard.address_of(node) or shard.replicas[0].address, node)
-        if not stream.ready:
-            stream.backlog.append(call)
+        if stream is None or not stream.ready:
+            stream = self._route_around(call, shard, now)
+            if not stream.ready:
+                stream.backlog.append(call)
+                return
+        has_turns = call.is_forwarded or self._forwarded.turns
+        if has_turns and call.level == WRITE and call.key and not self._forwarded.may_send(call):
             return
         if not (call.level or call.not_after):
             call.not_after = int(
                 self._group_clocks.stamp_at(call.group, elapsed_ms() + 1000 * (call.deadline - now))
             )
         stream.push(call, now)
+
+    def _reader_for(self, call: Call, shard: Shard, now: float) -> int:
+        """The node for a read that any replica may serve. After a refusal, only the leader may be able to."""
+        node = self.router.reader_of(shard, now, call.tried)
+        if now >= self._connect_at:
+            self._connect_at = now + CONNECT_PAUSE_S
+            self.streams.connect(self.router.unconnected(self.router.map.shards, now))
+        return (self.router.distant_leader(shard, now) or node) if call.attempts else node
+
+    def _route_without_shard(self, call: Call) -> None:
+        """Before the first connection the call just waits."""
+        if self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
+            call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the right may be new
+            self.refresh_map()
+            self._retry_queue.add(call, retry.BACKOFF_MS_MAX / 1000, has_hint=False)
+        elif self.has_connected:
+            self._retry_or_fail(call, self.router.missing(call.namespace))
+        elif mistake := self._failures.mistake():
+            self._fail(call, mistake)
+
+    def _route_around(self, call: Call, shard: Shard, now: float) -> NodeStream:
+        """The stream for a call whose node has no ready one: that of another node, or the one to wait for."""
+        router, node = self.router, call.node
+        address = shard.address_of(node) or shard.replicas[0].address
+        if not router.may_bypass(node, now):
+            return self.streams.stream_to(node, address)
+        own = self.streams.dial(node, address)
+        if own is not None and own.is_awaited:
+            if call.deadline - now >= pacing.HURRIED_S:
+                return own
+            self.stop_awaiting(own)  # so that it does not overtake those that wait
+        call.node = router.stand_in(shard, now, call.tried)
+        call.tried |= 1 << node
+        # While no leader is known, a replica can answer as well as the one that was chosen.
+        call.is_forwarded = node == router.distant_leader(shard, now) or shard.address_of(call.node) is None
+        return self.streams.by_node[call.node]
+
+    def _prepare_session_read(self, call: Call, shard: Shard) -> None:
+        """Notes which places its token must cover. Makes it LINEARIZABLE if no token will do."""
+        call.places = shard.range if call.key else wire.scanned_places(call.kind, is_hashed=bool(shard.units))
+        seen = self.seen
+        if (seen.is_full or seen.claims) and seen.needs_leader(span_of(call.namespace, call.places)):
+            call.make_linearizable()
 
     def _route_all(self, calls: Iterable[Call]) -> None:
         now = self._loop.time()
@@ -339,18 +401,17 @@ class Session:
             call.tried = 0
             has_hint = failure.reason is Reason.WRONG_SHARD or failure.reason is Reason.NOT_LEADER
         elif shard is not None:
-            if call.level > LINEARIZABLE:
-                self.router.refused_read(shard, stream.node, now)
-            if failure.reason is Reason.CROSS_SHARD or self.router.may_have_moved(failure, shard):
-                self.refresh_map()  # the caller plans its next request with the map, or the leader has moved
-            has_hint = self.router.learn_from_failure(failure, shard, stream.node, now)
-            if failure.leader and not has_hint:
-                # The leader has failed a moment ago, so no call waits for it. But it may have returned.
-                self.streams.connect(
-                    {r.node: r.address for r in shard.replicas if r.address == failure.leader}
-                )
+            has_hint = self._learn_from_failure(call, shard, stream.node, failure)
+            if (
+                not (has_hint or call.is_forwarded)
+                and _leaders_named(failure, shard).keys() - self.router.ready
+            ):
+                failure = _with_unreachable_leader(failure)
             older = (known for known in failure.shards if known.group < shard.group)
             node_is_behind = any(place in known.range for known in older)
+        is_refused_for_token = call.level == SESSION and failure.reason in _NOT_UP_TO_TOKEN
+        if is_refused_for_token and self.seen.is_claimed(span_of(call.namespace, call.places)):
+            call.make_linearizable()  # the claim may be false, and then no replica will ever reach it
         self._retry_or_fail(
             call,
             failure,
@@ -359,7 +420,24 @@ class Session:
             is_new_group=shard is not None and self.router.is_new_group(shard, now),
             is_changing=failure.reason is Reason.BUSY and bool(failure.shards),
             node_is_behind=node_is_behind,
+            lacks_replica=call.is_forwarded and shard is not None and not shard.address_of(stream.node),
         )
+
+    def _learn_from_failure(self, call: Call, shard: Shard, node: int, failure: HoldfastError) -> bool:
+        """Updates the choice of nodes for the shard. True: the failure names a leader that can be asked."""
+        router, now = self.router, self._loop.time()
+        if failure.reason is Reason.CROSS_SHARD or router.may_have_moved(failure, shard):
+            self.refresh_map()  # the caller plans its next request with the map, or the leader has moved
+        if call.is_forwarded:
+            router.forwarding_failed(failure, shard)
+            return False
+        if call.level > LINEARIZABLE:
+            router.refused_read(shard, node, now)
+        has_hint = router.learn_from_failure(failure, shard, node, now)
+        if not has_hint:
+            # The leader has failed a moment ago, so no call waits for it. But it may have returned.
+            self.streams.connect({r.node: r.address for r in shard.replicas if r.address == failure.leader})
+        return has_hint
 
     def _reencode(self, call: Call, failure: HoldfastError, now: float) -> bool:
         """Encodes a write again and retries it, if the old bytes had no effect and never will. True: it did.
@@ -426,7 +504,10 @@ class Session:
 
     def _expire(self, call: Call) -> None:
         if self.has_connected:
-            self._fail(call, call.deadline_error(str(self._failures)))
+            stream = self.streams.by_node.get(call.node)
+            is_waiting = stream is not None and stream.is_connecting and call.frame is None
+            unreached = stream.address if stream is not None and is_waiting else ""
+            self._fail(call, call.deadline_error(str(self._failures), unreached))
         else:
             self._fail(call, self._failures.no_answer(call.deadline - call.started))
 
@@ -485,7 +566,10 @@ class Session:
         if shard is None:
             return not self.streams.ready() and bool(self._failures.latest)
         now = self._loop.time()
-        failed = sum(self.router.has_failed(replica.node, now - within_s, now) for replica in shard.replicas)
+        nodes = {replica.node for replica in shard.replicas}
+        if self.router.forwarders and self._identity.is_behind_proxy(self.router.nodes()):
+            nodes &= self.router.reached  # the others may be well
+        failed = sum(self.router.has_failed(node, now - within_s, now) for node in nodes)
         return 2 * failed > len(shard.replicas)
 
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:
@@ -513,9 +597,12 @@ class Session:
     ) -> bool:
         """Renews a lease by a unary call, which waits for no stream. False: the lease has ended."""
         request = wire.renewal(namespace, key, revision, ttl_ms)
-        is_ours, origin = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
-        if origin != (self.token.cluster_id, self.token.incarnation):  # its revisions are not ours
-            raise error(Reason.STOPPED, f"the answer is from cluster {origin[0]!r}, incarnation {origin[1]}")
+        is_ours, token = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
+        if (token.cluster_id, token.incarnation) != (self.token.cluster_id, self.token.incarnation):
+            origin = f"cluster {token.cluster_id!r}, incarnation {token.incarnation}"
+            raise error(Reason.STOPPED, f"the answer is from {origin}")  # its revisions are not ours
+        for entry in token.entries:
+            self.seen.add(entry)
         return is_ours
 
     # ---- events of streams (StreamListener) ----
@@ -551,8 +638,18 @@ class Session:
         if welcome.HasField("stored"):
             self.on_stored(welcome.stored)
         self._failures.connected(stream.address)
-        waiting, stream.backlog = stream.backlog, []
+        if stream.forwards:
+            waiting = self.streams.take_backlogs()
+        else:
+            waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
+
+    def stop_awaiting(self, stream: NodeStream) -> None:
+        """Lets other nodes take the calls that wait for the stream."""
+        self.streams.stop_awaiting(stream)
+        if self.router.forwarders:
+            waiting, stream.backlog = stream.backlog, []
+            self._route_all(waiting)
 
     def on_stored(self, stored: Any) -> None:
         """Takes over the StoredPrefixes of a node, unless another node has sent newer ones."""
@@ -574,7 +671,7 @@ class Session:
             if call.in_doubt or call.frame is not None:
                 self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
         self.id = system.random_bytes(16)
-        self.token, self.token_full = Token(welcome.cluster_id, incarnation=welcome.incarnation), False
+        self.seen = Seen(Token(welcome.cluster_id, incarnation=welcome.incarnation))
         self._group_clocks = GroupClocks(wall_ahead_ms())
         self.has_queues, self._stored, self._stored_epoch = False, {}, 0
         if welcome.HasField("stored"):
@@ -586,9 +683,10 @@ class Session:
 
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that waited for the welcome to other nodes."""
-        self.router.mark_lost(stream.node, self._loop.time())
+        if stream.node not in self.router.ready:  # at another address
+            self.router.mark_lost(stream.node, self._loop.time())
         for call in unsent:
-            lost = retry.connection_lost("no welcome yet", sent=False, is_write=False)
+            lost = retry.connection_lost(f"no welcome yet from {stream.address}", sent=False, is_write=False)
             self.on_failure(call, stream, lost)
         self._retry_queue.flush()
 
@@ -597,6 +695,8 @@ class Session:
         self.streams.remove(stream)
         self.log.leaving(stream.node, stream.address, len(unsent))
         self._route_all(unsent)
+        if not self.router.ready:
+            self.streams.retry_endpoints()  # no other address may be within reach
 
     def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
         """Retries the stream's calls at other nodes."""
@@ -608,8 +708,9 @@ class Session:
             self._failures.not_connected(stream.address, why, stream.rejection)
         elif was_used:
             self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
+        cause = why if stream.was_welcomed else f"{why} ({stream.address} cannot be reached)"
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
-            lost = retry.connection_lost(why, sent=was_sent, is_write=call.level == WRITE)
+            lost = retry.connection_lost(cause, sent=was_sent, is_write=call.level == WRITE)
             self.on_failure(call, stream, stream.rejection or lost)
         self._retry_queue.flush()
         if was_used or (self.has_connected and not self.streams.ready()):
@@ -620,11 +721,7 @@ class Session:
         entry, node = wire.token_entry(answers.token), answers.node
         group = entry[2]
         if group:
-            try:
-                if not self.token.raise_to(entry):
-                    self.token_full = True
-            except BadTokenError:
-                self.token_full = True  # a defect of the node: later reads become stronger, never weaker
+            self.seen.add(entry)
             now_ms, level = elapsed_ms(), answers.level
             if stamp_ms := answers.stamp_ms:
                 self._group_clocks.learn(group, stamp_ms, now_ms)
@@ -640,6 +737,14 @@ class Session:
         age = answers.age_ms if answers.HasField("age_ms") else None
         kind = _SERVED[stream.is_direct][answers.by_lease]
         return tuple.__new__(kind, (_LEVELS[answers.level], node or stream.node, answers.applied_index, age))
+
+    def on_linearizable(self, answers: Any, frame: Frame) -> None:
+        """Drops the claims on the shard that were made before the frame was sent."""
+        if self.seen.claims:
+            self.seen.claims.settle(Span(answers.token.start, answers.token.end), frame.claims)
+
+    def count_claims(self) -> int:
+        return self.seen.claims.count
 
     def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
         """Sends calls alone that their columns have not answered. This counts as no failed attempt."""
@@ -671,10 +776,15 @@ class Session:
         """Sends reads to the node again."""
         self.router.mark_responsive(stream.node)
 
-    def frame_header(self, with_token: bool) -> tuple[bytes, int]:
-        """The session's token (empty unless requested) and answered_below."""
-        token = wire.token_bytes(self.token) if with_token else b""
-        return token, next(iter(self._writes), self._sequence + 1)
+    def frame_header(self, session_reads: Sequence[Call]) -> tuple[bytes, int]:
+        """The part of the token that concerns these reads of one namespace, and answered_below."""
+        answered_below = next(iter(self._writes), self._sequence + 1)
+        if not session_reads:
+            return b"", answered_below
+        namespace = session_reads[0].namespace
+        ranges = {call.places for call in session_reads}
+        token = self.seen.token_for(span_of(namespace, places) for places in ranges)
+        return wire.token_bytes(token), answered_below
 
     def __repr__(self) -> str:
         return (

@@ -1,11 +1,15 @@
-"""Unary calls that any node answers, and that are safe to repeat. `retry.py` decides about repeats."""
+"""Unary calls that any node answers, and that are safe to repeat. `retry.py` decides about repeats.
+
+They go only to addresses whose stream is ready: any other may be a black hole, or lead to another cluster.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+import copy
+from collections.abc import AsyncGenerator, Callable
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from holdfast._session.router import Router
 from holdfast._session.streams.stream_pool import StreamPool
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
 POLICY: Final = Policy(busy_spread=0.0)
 ATTEMPT_SHARE: Final = 0.4  # of the timeout; a frozen node must leave time for another one
 ATTEMPT_S_MIN, ATTEMPT_S_MAX = 1.0, 20.0
+REACH_S: Final = 1.0  # for a stream, while none is ready; it goes on connecting afterwards
 
 
 class Session(Protocol):
@@ -62,8 +67,10 @@ async def call(
 
     async def send(address: str, left_s: float) -> bytes:
         nonlocal doubt_began
+        await reach(session, address, left_s)
         began = clock()
-        limit_s = min(left_s, waits_s + min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)))
+        share_s = min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s))
+        limit_s = min(max(0.0, deadline - began), waits_s + share_s + session.streams.connect_s())
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
         traced = trace_headers(tracer.traceparent()) if tracer else {}
         try:
@@ -78,7 +85,7 @@ async def call(
             failure = note_failure(session, address, problem, is_write=bool(repeated))
             if problem.lacks_method:
                 lacking.add(address)
-                if lacking.issuperset(addresses(session, node)):  # waiting would not help
+                if lacking.issuperset(within_reach(session)):  # waiting would not help
                     raise error_of(problem, address, is_write=False) from None
         if failure.outcome is Outcome.UNKNOWN:
             doubt_began = doubt_began or began
@@ -89,18 +96,61 @@ async def call(
         return await call_any(lambda: addresses(session, node), send, POLICY, left_s, is_write=bool(repeated))
 
 
+async def responses(session: Session, address: str, method: str, request: Any) -> AsyncGenerator[bytes]:
+    """Those of a streaming call, which ends if the node stops answering. Raises TransportError."""
+    stream = session.channels.open_responses(address, method, request.SerializeToString())
+    try:
+        with session.streams.probing(address):
+            async for data in stream:
+                session.streams.open(address).has_served_watch = True
+                yield data
+    finally:
+        stream.cancel()
+
+
 def addresses(session: Session, preferred: int) -> list[str]:
     """The nodes that can be asked, the best first. There are none once the session is closed."""
-    router, now = session.router, asyncio.get_running_loop().time()
-    nodes = {address: node for node, address in router.nodes().items()}
-    nodes |= {stream.address: stream.node for stream in session.streams.ready()}
-    nodes = nodes or dict.fromkeys(session.streams.endpoints, 0)
+    if session.closed:
+        return []
+    router, streams, now = session.router, session.streams, asyncio.get_running_loop().time()
+    nodes = _nodes_by_address(session)
 
     def rank(address: str) -> tuple[bool, ...]:
-        node, is_open = nodes[address], address in session.streams.by_address
-        return router.is_suspect(node, now), node != preferred, node not in router.ready, not is_open
+        node, is_open = nodes[address], address in streams.by_address
+        is_out_of_reach, is_suspect = not streams.is_within_reach(node), router.is_suspect(node, now)
+        return is_out_of_reach, is_suspect, node != preferred, node not in router.ready, not is_open
 
-    return [] if session.closed else sorted(nodes, key=rank)
+    if preferred not in router.ready and (address := router.nodes().get(preferred)):
+        streams.dial(preferred, address)  # for later calls
+    return sorted(nodes, key=rank)
+
+
+def within_reach(session: Session) -> list[str]:
+    """The addresses of the nodes that have a stream, or may have one in a moment."""
+    nodes = _nodes_by_address(session)
+    return [address for address, node in nodes.items() if session.streams.is_within_reach(node)]
+
+
+def _nodes_by_address(session: Session) -> dict[str, int]:
+    """A node that has a stream counts only with the address of that."""
+    router = session.router
+    nodes = {address: node for node, address in router.nodes().items() if node not in router.ready}
+    nodes |= {stream.address: stream.node for stream in session.streams.ready()}
+    return nodes or dict.fromkeys(session.streams.endpoints, 0)
+
+
+async def reach(session: Session, address: str, timeout_s: float = REACH_S) -> None:
+    """Waits until a node of this cluster has answered at the address. Raises HoldfastError (refused)."""
+    stream = session.streams.by_address.get(address)
+    if stream is not None and stream.ready:
+        return
+    session.check_usable()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(min(timeout_s, REACH_S)):
+            stream = await session.streams.reach(address, _nodes_by_address(session).get(address, 0))
+    if stream is None or not stream.ready:
+        rejection = stream.rejection if stream is not None else None
+        raise copy.copy(rejection) or error(Reason.STOPPED, f"{address} did not answer: it cannot be reached")
 
 
 def note_failure(session: Session, address: str, problem: TransportError, *, is_write: bool) -> HoldfastError:

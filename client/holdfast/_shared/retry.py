@@ -101,6 +101,7 @@ class FailedAttempt(NamedTuple):
         node_is_behind: CROSS_SHARD or WRONG_SHARD from a node that knows only an earlier group than the
             client.
         in_first_round: at least one replica has never been asked during this call.
+        lacks_replica: a node has forwarded it, because no replica has a stream. They may be restarting.
         silent_ms: STOPPED or DEADLINE: the time since the first of these failures in a row.
     """
 
@@ -117,6 +118,7 @@ class FailedAttempt(NamedTuple):
     in_first_round: bool = False
     silent_ms: float = 0.0
     is_of_limit: bool = False
+    lacks_replica: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +282,7 @@ def _patience_is_over(failure: FailedAttempt, elapsed_ms: float, policy: Policy)
         return False
     match failure.reason:
         case Reason.NO_QUORUM:
-            return elapsed_ms >= policy.no_quorum_patience_ms
+            return elapsed_ms >= policy.no_quorum_patience_ms and not failure.lacks_replica
         case Reason.DISK_FULL:
             return elapsed_ms >= policy.disk_full_patience_ms
         case Reason.LAGGING:
@@ -361,7 +363,7 @@ class Attempts:
     def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
         """Records a failed attempt and decides what follows.
 
-        facts: has_hint, has_untried, is_new_group, is_changing and node_is_behind of `FailedAttempt`.
+        facts: the fields of `FailedAttempt` that only the caller knows, such as has_hint and has_untried.
         """
         before = self._telling
         self.note(failure)

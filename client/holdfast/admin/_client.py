@@ -330,7 +330,7 @@ class AdminClient:
             # A change goes to one node only. A query finds one that still answers, however long ago the last
             # call was: a frozen node or a forgotten connection would leave the outcome unknown.
             if method.changes(request):
-                self._learn(await connection.get_map(pb.GetMapRequest(namespace=DEFAULT_NAMESPACE)))
+                await self._learn(await connection.get_map(pb.GetMapRequest(namespace=DEFAULT_NAMESPACE)))
             answer = await connection.call(method, request)
             if isinstance(answer, pb.ListNamespacesResponse) and answer.warning:
                 raise error(Reason.NO_QUORUM, answer.warning)  # the node's own copy may lack namespaces
@@ -339,15 +339,13 @@ class AdminClient:
             raise
         return answer
 
-    def _learn(self, known: pb.GetMapResponse) -> None:
+    async def _learn(self, known: pb.GetMapResponse) -> None:
         """Adds the nodes of the map to the endpoints."""
         if not self._settings.addresses[0].startswith("unix:"):  # its user has no rights at the other nodes
-            others = (
-                each.address for shard in (known.placement, *known.map.shards) for each in shard.replicas
-            )
-            self._connection.endpoints = list(
-                dict.fromkeys([*self._connection.endpoints, *filter(None, others)])
-            )
+            groups = known.placement, *known.map.shards
+            nodes = {each.node: each.address for shard in groups for each in shard.replicas if each.address}
+            await self._connection.note_nodes(nodes)
+            self._connection.endpoints = list(dict.fromkeys([*self._connection.endpoints, *nodes.values()]))
 
     async def _wait_for_nodes(self, name: str, *, exists: bool) -> None:
         """Nodes learn of a new or deleted namespace a moment later, and a client may ask any of them.
@@ -403,7 +401,7 @@ async def open_admin(given: Settings) -> AdminClient:
     """Waits until a node has answered, and learns the others from it."""
     client = AdminClient(given)
     try:
-        client._learn(await client._call(Admin.get_map, pb.GetMapRequest()))
+        await client._learn(await client._call(Admin.get_map, pb.GetMapRequest()))
     except BaseException as problem:
         await client.aclose()
         if isinstance(problem, UnreachableError):

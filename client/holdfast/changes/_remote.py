@@ -6,11 +6,13 @@ import asyncio
 from typing import Any, Final
 
 from holdfast._session import unary
+from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import system
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
+from holdfast.units import EVERYWHERE
 from holdfast.v1 import changes_pb2, placement_pb2
 
 MAP_EVERY_S: Final = 5.0
@@ -59,4 +61,6 @@ class RemoteChanges:
             node=(shard.leader or shard.replicas[0].node) if shard else 0,
             repeated=(lambda _: data) if isinstance(request, _WRITES) else None,
         )
+        if isinstance(request, changes_pb2.ChangesTakeRequest):  # its page has values, but no token
+            session.seen.claims.add_unknown(span_of(request.namespace, EVERYWHERE))
         return rpc.response.FromString(answer)

@@ -16,7 +16,7 @@ from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
-from holdfast._shared.protocol.arguments import checked_revision
+from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
 from holdfast.devices._results import (
     Changes,
@@ -32,6 +32,7 @@ from holdfast.devices._results import (
     updated_of,
 )
 from holdfast.errors import ClientUnusableError, MethodNotSupportedError
+from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
@@ -134,12 +135,30 @@ class Devices:
         )
         return updated_of(await self._call(request, timeout_s))
 
-    async def get(self, device: str, *, fetch: bool = False, timeout_s: float | None = None) -> Device | None:
+    async def get(
+        self,
+        device: str,
+        *,
+        level: Level | None = None,
+        bound_ms: int | None = None,
+        fetch: bool = False,
+        timeout_s: float | None = None,
+    ) -> Device | None:
         """The document; None if there is none.
 
-        fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
+        Args:
+            device: its name.
+            level: how fresh it must be; see `Level`. Default: LINEARIZABLE, whatever the client's level, or
+                BOUNDED if bound_ms is given.
+            bound_ms: the greatest age it may have, for BOUNDED reads: 1 to 3 600 000.
+            fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
+            timeout_s: for the call.
         """
         request = pb.DevicesGetRequest(device=text(device, "device"), fetch=flag(fetch, "fetch"))
+        if level is not None or bound_ms is not None:
+            level = Level.BOUNDED if level is None else checked_level(level)
+            request.level = pb.DevicesGetRequest.Level.ValueType(level)
+            request.bound_ms = checked_bound(level, bound_ms, or_linearizable=False)
         found = await self._call(request, timeout_s)
         return device_of(found.document, found.age_ms) if found.HasField("document") else None
 
@@ -273,13 +292,20 @@ class Devices:
         return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))
 
     async def delete(
-        self, device: str, *, if_revision: int | None = None, timeout_s: float | None = None
+        self,
+        device: str,
+        *,
+        if_revision: int | None = None,
+        if_version: int | None = None,
+        timeout_s: float | None = None,
     ) -> bool:
         """Removes the document, and its row of write-behind. False: there was none.
 
-        if_revision: that of `desired`.
+        if_revision: that of `desired`. if_version: that of the document.
         """
-        request = pb.DevicesDeleteRequest(device=text(device, "device"), if_revision=_revision(if_revision))
+        request = pb.DevicesDeleteRequest(
+            device=text(device, "device"), if_revision=_revision(if_revision), if_version=_version(if_version)
+        )
         limit_s, began = self._client._timeout(timeout_s), system.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:
             request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor

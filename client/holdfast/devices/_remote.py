@@ -1,4 +1,7 @@
-"""Calls holdfast.v1.Devices, first at the leader of the device's shard, which need not forward."""
+"""Calls holdfast.v1.Devices, first at the leader of the device's shard, which need not forward.
+
+Whatever an answer shows is added to what the session has seen: by its token, or else as a claim.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,17 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from holdfast._session import unary
+from holdfast._session.claims import Span
+from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import retry, system
 from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
 from holdfast._shared.network.transport_error import TransportError
+from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import Reason, error
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
@@ -46,6 +54,49 @@ class RemoteDevices:
             raise unfinished_upgrade(field)
 
     async def call(self, request: Any, timeout_s: float) -> Any:
+        if hasattr(request, "with_token"):
+            request.with_token = True
+        if isinstance(request, pb.DevicesGetRequest):
+            return await self._get(request, timeout_s)
+        try:
+            response = await self._send(request, timeout_s)
+        except ConditionFailedError:
+            self._add_to_seen(request, None)
+            raise
+        self._add_to_seen(request, response)
+        return response
+
+    async def _get(self, request: pb.DevicesGetRequest, timeout_s: float) -> Any:
+        session, began = self._session, system.monotonic()
+        session.check_usable()
+        await session.wait_for_cluster(timeout_s)  # the place of the device depends on the map
+        seen, claims = session.seen, session.seen.claims.count
+        place = session.map.units_of(request.namespace).placed(request.device.encode())
+        span = span_of(request.namespace, KeyRange(place, place + b"\0"))
+        sent = None
+        if request.level == request.LEVEL_SESSION:
+            if seen.needs_leader(span) or session.map.at(request.namespace, place) is None:
+                request.level = request.LEVEL_LINEARIZABLE
+            else:
+                sent = seen.token_for([span])
+                request.token = wire.token_bytes(sent)
+        response = await self._send(request, max(0.01, began + timeout_s - system.monotonic()))
+        self._add_to_seen(request, response)
+        if seen.claims and response.token:
+            # Only the leader answers a token that it has not reached, and it does so by a linearizable read.
+            was_false = sent is not None and not seen.token.covers(sent)
+            if was_false or request.level <= request.LEVEL_LINEARIZABLE:
+                for entry in wire.token_from_bytes(response.token).overlapping(*span):
+                    seen.claims.settle(Span(entry.start, entry.end), claims)
+        return response
+
+    def _add_to_seen(self, request: Any, response: Any) -> None:
+        device = getattr(request, "device", "").encode()
+        shard = self._session.map.locate(request.namespace, device) if device else None
+        span = span_of(request.namespace, shard.range if shard else EVERYWHERE)
+        self._session.seen.add_encoded(getattr(response, "token", b""), span)
+
+    async def _send(self, request: Any, timeout_s: float) -> Any:
         rpc, is_sync = rpc_of(request), isinstance(request, pb.DevicesSyncRequest)
         if not self._session.has_queues and not is_sync and (field := new_field(request)):
             began = system.monotonic()
@@ -68,17 +119,30 @@ class RemoteDevices:
         return rpc.response.FromString(data)
 
     async def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]:
+        request.with_token = True
         async with aclosing(self._follow(request, request.device)) as responses:
             async for response in responses:
                 if response.point != request.since:
                     request.since = response.point
+                    self._add_to_seen(request, response)
                     yield response
 
     async def watch_fleet(self, request: pb.DevicesWatchFleetRequest) -> AsyncGenerator[Any]:
         async with aclosing(self._follow(request, request.prefix + "*")) as responses:
             async for response in responses:
                 request.point = response.point
+                if response.changes:
+                    self._add_to_seen(request, response)
                 yield response
+
+    def _next_address(self, request: Any, tried: set[str]) -> str:
+        """For a watch. Its pauses grow to seconds, so none is spent on a node that is out of reach."""
+        known = unary.addresses(self._session, self._leader(request))
+        reachable = unary.within_reach(self._session)
+        known = [address for address in known if address in reachable] or known
+        if tried.issuperset(known):
+            tried.clear()
+        return next(address for address in known if address not in tried)
 
     async def _follow(self, request: Any, name: str) -> AsyncGenerator[Any]:
         """The responses of one call after the other. The caller keeps the point in the request up to date."""
@@ -89,26 +153,22 @@ class RemoteDevices:
         while True:
             session.check_usable()
             await session.wait_for_cluster(None)
-            known = unary.addresses(session, self._leader(request))
-            if tried.issuperset(known):
-                tried.clear()
-            address = next(address for address in known if address not in tried)
-            stream = session.channels.open_responses(address, rpc.path, request.SerializeToString())
+            address = self._next_address(request, tried)
             try:
-                with session.streams.probing(address):
-                    async for data in stream:
+                await unary.reach(session, address)
+                async with aclosing(unary.responses(session, address, rpc.path, request)) as messages:
+                    async for data in messages:
                         response, attempts = rpc.response.FromString(data), None
                         is_new = False
                         tried.clear()
-                        session.streams.open(address).has_served_watch = True
                         yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
             except TransportError as problem:
                 failure = unary.note_failure(session, address, problem, is_write=False)
-                if problem.lacks_method and tried.union([address]).issuperset(known):
+                if problem.lacks_method and tried.union([address]).issuperset(unary.within_reach(session)):
                     raise failure from None
-            finally:
-                stream.cancel()
+            except HoldfastError as unreached:
+                failure = unreached
             session.check_usable()
             if is_new and failure.field == "limits.watches":  # its place may never become free
                 raise failure
@@ -120,6 +180,9 @@ class RemoteDevices:
                 pause_ms = 0.0
             else:
                 raise failure
+            if failure.reason is not Reason.BUSY:  # a node that was out of reach may be back
+                now = asyncio.get_running_loop().time()
+                session.streams.connect(session.router.unconnected(session.map.shards, now))
             log.info("the watch of %r resumes: %s", name, failure)
             tried.add(address)
             await asyncio.sleep(pause_ms / 1000)

@@ -4,6 +4,7 @@ import asyncio
 import base64
 import json
 import sys
+from collections import Counter
 
 import grpc
 import holdfast
@@ -26,13 +27,14 @@ def compare(key, revision=None, exists=None):
 
 DECODE = {
     **dict.fromkeys(("key", "value", "prefix"), raw),
-    **dict.fromkeys(("revision", "if_revision", "by", "initial", "minimum", "maximum"), int),
+    **dict.fromkeys(("revision", "if_revision", "if_version", "by", "initial", "minimum", "maximum"), int),
     **dict.fromkeys(
         ("then", "otherwise"), lambda steps: [getattr(Step, s.pop("op"))(**decoded(s)) for s in steps]
     ),
     "compares": lambda compares: [compare(**decoded(each)) for each in compares],
     "keys": lambda keys: list(map(raw, keys)),
     "items": lambda items: {raw(key): raw(value) for key, value in items.items()},
+    "desired": json.loads,
     "level": holdfast.Level.__getitem__,
     "token": base64.b64decode,
 }
@@ -54,6 +56,37 @@ def decoded(fields):
 def say(**line):
     sys.stdout.write(json.dumps(line, default=lambda data: data.decode("latin-1")) + "\n")
     sys.stdout.flush()
+
+
+async def burst(client, count, prefix, value, **options):
+    puts = (client.put(b"%b%d" % (prefix, number), value, **options) for number in range(count))
+    failed = Counter()
+    for result in await asyncio.gather(*puts, return_exceptions=True):
+        if isinstance(result, holdfast.HoldfastError):
+            failed[f"{result.reason.name} {result.outcome.name}"] += 1
+        elif isinstance(result, BaseException):
+            raise result
+    return {"succeeded": count - failed.total(), "failed": failed}
+
+
+async def perform_on_device(number, devices, op, given):
+    match op:
+        case "device_get":
+            found = await devices.get(**given)
+            return None if found is None else {"desired": json.dumps(found.desired), "version": found.version}
+        case "device_update":
+            return (await devices.update(**given)).version
+        case "device_delete":
+            return await devices.delete(**given)
+        case "device_watch":
+            async with devices.watch(**given) as watch:
+                async for changes in watch:
+                    kind = "FULL" if changes.full else "PATCH"
+                    say(
+                        id=number,
+                        event={"kind": kind, "value": json.dumps(changes.patch), "point": changes.point},
+                    )
+    return None
 
 
 async def perform(number, name, op, given):
@@ -83,6 +116,10 @@ async def perform(number, name, op, given):
                     id=number,
                     event={"kind": change.kind.name.replace("SNAPSHOT_BEGINS", "START_OVER"), **fields},
                 )
+        case "burst":
+            return await burst(client, **given)
+        case "device_get" | "device_update" | "device_delete" | "device_watch":
+            return await perform_on_device(number, client.devices, op, given)
         case "connect_bare":
             options = [("grpc.service_config", given["service_config"])]
             clients[name] = CacheStub(grpc.aio.insecure_channel(f"ipv4:{given['endpoints']}", options))

@@ -28,7 +28,7 @@ def test_endpoints_are_a_list_or_text():
 def test_endpoints_may_be_written_as_urls():
     """As those of etcd are; gRPC's own ways to name an address are left alone."""
     assert parse_endpoints("http://a:1/,HTTP://[::1]:2") == ("a:1", "[::1]:2")
-    assert parse_endpoints(["grpc://a:1", "dns:///b:2"]) == ("a:1", "dns:///b:2")
+    assert parse_endpoints(["grpc://a:1", "dns:///b:2"]) == ("a:1", "b:2")
 
 
 @pytest.mark.parametrize(

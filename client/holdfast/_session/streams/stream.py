@@ -6,6 +6,7 @@ Invariants:
 - `StreamListener.on_end` receives all calls that are left.
 - At most as many frames are unanswered as the node's welcome allows. Further calls wait, and the next frame
   is larger.
+- Forwarded calls have frames of their own, without columns.
 
 The connection is in `_shared/link/link.py`. Routing, retries and tokens are in `session.py`.
 See docs/design/client-session.md#frames.
@@ -13,12 +14,12 @@ See docs/design/client-session.md#frames.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
-from holdfast._session.call import SESSION, Call, Frame, HedgedRead
+from holdfast._session.call import LINEARIZABLE, SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
 from holdfast._session.streams.frames import Rows
 from holdfast._shared.link import pacing
@@ -44,6 +45,8 @@ ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer tim
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
 FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
+CONNECTING_BACKLOG_S: Final = 1.0  # the same without a connection
+AWAITED_S: Final = 0.2  # calls that could be forwarded wait so long for the first stream to their node
 _GROUP: Final = attrgetter("group")
 
 
@@ -80,14 +83,23 @@ class StreamListener(Protocol):
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
         """The node has not sent its welcome for a while. These calls are not sent to it."""
 
+    def stop_awaiting(self, stream: NodeStream) -> None:
+        """The stream has not become ready in AWAITED_S."""
+
+    def on_linearizable(self, answers: Any, frame: Frame) -> None:
+        """A linearizable read of this frame has succeeded."""
+
     def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
         """The node is shutting down. Nothing more may be sent to it, but answers still arrive."""
 
     def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
         """The stream has ended."""
 
-    def frame_header(self, with_token: bool) -> tuple[bytes, int]:
-        """The session's token (empty unless requested) and answered_below, for the next frame."""
+    def frame_header(self, session_reads: Sequence[Call]) -> tuple[bytes, int]:
+        """The token for these reads, and answered_below, for the next frame."""
+
+    def count_claims(self) -> int:
+        """See `Claims.count`."""
 
 
 class NodeStream(Link):
@@ -107,8 +119,11 @@ class NodeStream(Link):
         self._listener = listener
         self.feature_level = 0
         self.takes_traces = False
+        self.forwards = False
+        self.is_awaited = True  # it may be ready in a moment, so calls do not go around it yet
         self.traced: dict[Call, bytes] = {}  # see `Tracer.calls`
-        self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
+        # By namespace, and whether they are forwarded: the calls of a frame are alike in both.
+        self._queues: dict[tuple[str, bool], list[Call]] = {}
         self._latest, self._latest_namespace = Frame(0, 0.0), ""
         self._is_hurried = False  # a queued call has little time left
         self._answer_time_s: float | None = None  # moving average: from packing a frame to its last answer
@@ -124,18 +139,19 @@ class NodeStream(Link):
         then learns of the overload early, and the queue has room for calls that can still be answered in
         time.
         """
-        queue = self._queues.get(call.namespace)
+        name = call.namespace, call.is_forwarded
+        queue = self._queues.get(name)
         call.queued_at, left_s = now, call.deadline - now
         if left_s < pacing.HURRIED_S and not self._is_hurried:
             self._is_hurried = True
             self._wake_up()
         if not queue:
-            self._queues[call.namespace] = [call]
+            self._queues[name] = [call]
             self._wake_up()
         else:
             bearable = WAIT_SHARE * left_s
             if now - queue[0].queued_at > bearable and not (call.attempts or call.paced):
-                queue = self._queues[call.namespace] = [other for other in queue if not other.done()]
+                queue = self._queues[name] = [other for other in queue if not other.done()]
                 waits = self._queue_delay(queue, now)
                 if waits > bearable:
                     self._refuse(call, len(queue), waits)
@@ -169,8 +185,8 @@ class NodeStream(Link):
             return False
         if self._in_flight == 0:
             return True
-        namespace = next(iter(self._queues))
-        queued = len(self._queues[namespace])
+        (namespace, _), queue = next(iter(self._queues.items()))
+        queued = len(queue)
         is_small = queued < FRAME_OPERATIONS_MAX
         if self._in_flight >= self._window or (is_small and self._in_flight >= SMALL_FRAMES_IN_FLIGHT):
             return False
@@ -189,11 +205,12 @@ class NodeStream(Link):
         """Packs calls of the namespace that has waited longest, as many as fit into one frame."""
         if not self._queues:
             return b""
-        namespace = next(iter(self._queues))
-        queue = self._queues.pop(namespace)
+        namespace, is_forwarded = name = next(iter(self._queues))
+        queue = self._queues.pop(name)
         calls: list[Call] = []
+        session_reads: list[Call] = []
         now = self._loop.time()
-        frame, size, deadline, with_token = Frame(0, now), 0, 0.0, False
+        frame, size, deadline = Frame(0, now), 0, 0.0
         outstanding, room = self.outstanding, _room(queue)
         for at, call in enumerate(queue):
             if call.done():  # cancelled by its caller, or past its deadline
@@ -205,31 +222,33 @@ class NodeStream(Link):
             kind = call.kind
             size += len(call.key) + len(kind[0] if type(kind) is tuple else kind)
             if calls and (size > FRAME_BYTES_MAX or at >= room):
-                self._queues[namespace] = queue[at:]
+                self._queues[name] = queue[at:]
                 break
             call.frame = frame
             calls.append(call)
             if call.deadline > deadline:  # noqa: PLR1730 - max() costs more, and this is a hot path
                 deadline = call.deadline
             if call.level == SESSION:
-                with_token = True
+                session_reads.append(call)
         if not self._queues:
             self._is_hurried = False
         if not calls:
             return b""
         parts = self._operations(calls, frame)
         frame.unanswered = len(parts)
+        frame.claims = self._listener.count_claims()
         self._frame_sent(now)
         frame.groups = set(map(_GROUP, calls))
         self._latest, self._latest_namespace = frame, namespace
-        token, answered_below = self._listener.frame_header(with_token)
+        token, answered_below = self._listener.frame_header(session_reads)
         timeout_ms = max(1, int(1000 * (deadline - now)))
-        data = wire.frame(namespace, parts, token, answered_below, timeout_ms)
+        data = wire.frame(namespace, parts, token, answered_below, timeout_ms, forward=is_forwarded)
         return data + self._traces(calls, frame) if self.traced else data
 
     def _operations(self, calls: list[Call], frame: Frame) -> list[bytes]:
         parts = []
-        may_group = self.feature_level >= wire.COLUMNS_LEVEL and len(calls) >= frames.ROWS_MIN
+        has_columns = self.feature_level >= wire.COLUMNS_LEVEL and not calls[0].is_forwarded
+        may_group = has_columns and len(calls) >= frames.ROWS_MIN
         for rows in frames.grouped(calls) if may_group else (calls,):
             if may_group and len(rows) >= frames.ROWS_MIN:
                 sequence = self._listener.next_sequence()
@@ -254,7 +273,24 @@ class NodeStream(Link):
 
     # ---- life cycle ----
 
+    async def run(self) -> None:
+        timers = (
+            self._loop.call_later(AWAITED_S, self._listener.stop_awaiting, self),
+            self._loop.call_later(CONNECTING_BACKLOG_S, self._check_connection),
+        )
+        try:
+            await super().run()
+        finally:
+            for timer in timers:
+                timer.cancel()
+
+    def _check_connection(self) -> None:
+        if self.is_connecting:
+            self._on_slow_welcome()
+
     def _on_welcome(self, welcome: Any) -> None:
+        self.is_awaited = False
+        self.forwards = welcome.forwards
         self.feature_level = welcome.feature_level
         self.takes_traces = welcome.takes_traces
         self._listener.on_welcome(self, welcome)
@@ -296,6 +332,7 @@ class NodeStream(Link):
     def _settle(self, answers: Any) -> None:
         """Ends or retries the calls with these results, which are of one frame and group."""
         served, pop, frame = self._listener.on_answers(self, answers), self.outstanding.pop, None
+        has_succeeded = False
         for result in answers.results:
             call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
             if call is None:
@@ -307,14 +344,18 @@ class NodeStream(Link):
                     self._finish(frame)
             if isinstance(call, Rows):
                 self._settle_rows(call, result, served)
+                has_succeeded |= not result.HasField("error")
             elif result.HasField("error"):
                 self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
             else:
+                has_succeeded = True
                 call.table.pop(call.sequence, None)
                 if not call.done():
                     call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
         if frame is not None:
             frame.groups.discard(answers.token.group)
+            if frame.claims and has_succeeded and answers.level == LINEARIZABLE:
+                self._listener.on_linearizable(answers, frame)
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
         left = iter(rows.settle(result.many, served))

@@ -7,6 +7,7 @@ Invariants:
   kept.
 - If no node of the map answers, the endpoints that the user gave are tried again: all nodes may have been
   replaced.
+- Only a welcome shows that an address leads to this cluster. So other calls go to it after `reach`.
 
 `session.py` decides when to connect, `router.py` to which node.
 """
@@ -18,6 +19,7 @@ import contextlib
 import random
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from operator import attrgetter
 from typing import Any, Final
 
 from holdfast._session.call import Call
@@ -31,6 +33,8 @@ STAGGER_S: Final = 0.25  # between endpoints, while a connection is being made
 BUSY_STAGGERS: Final = 4  # so many times longer for a node that has accepted the connection but is busy
 ENDPOINT_RETRY_S: Final = 0.25  # before the endpoints are tried again; doubles up to the maximum
 ENDPOINT_RETRY_S_MAX: Final = 2.0
+FIRST_CONNECT_SLACK: Final = 3.0
+CONNECT_ROUND_TRIPS: Final = 4  # TCP, TLS and HTTP/2
 PROBE_S: Final = 3.0  # between the pings of `probing`
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
@@ -57,18 +61,26 @@ class StreamPool:
         self._grace_timer: asyncio.TimerHandle | None = None
         self._probed: Counter[str] = Counter()  # by address
         self._probe_timer: asyncio.TimerHandle | None = None
+        self._changed = asyncio.Event()  # for `reach`
 
     def open(self, address: str, node: int = 0) -> NodeStream:
         """The stream to an address; connects if there is none. node: the node that is expected there."""
         stream = self.by_address.get(address)
         if stream is None:
             stream = self._make(address)
-            stream.liveness.slack = min(2.0 ** min(self._router.failures_in_a_row(node), 2), SLACK_MAX)
+            failures = self._router.failures_in_a_row(node)
+            stream.liveness.slack = min(2.0 ** min(failures, 2), SLACK_MAX)
+            stream.is_awaited = not failures
+            if not self._router.reached:  # the distance is not known yet
+                stream.connect_s *= FIRST_CONNECT_SLACK
+            stream.connect_s = max(stream.connect_s, self.connect_s())
             self.by_address[address] = stream
             if node:
                 stream.node = node
                 self.by_node[node] = stream
             self._spawn(self._run(stream, self._router.reconnect_pause_s(node, self._loop.time())))
+        elif node and stream.ready and stream.forwards and node not in self._router.ready:
+            self._router.mark_lost(node, self._loop.time())  # from here, its address leads to another node
         return stream
 
     async def _run(self, stream: NodeStream, pause_s: float) -> None:
@@ -79,6 +91,46 @@ class StreamPool:
     def stream_to(self, node: int, address: str) -> NodeStream:
         """The stream to a node; connects to `address` if there is none."""
         return self.by_node.get(node) or self.open(address, node)
+
+    def connect_s(self) -> float:
+        """How long a new connection takes, by the distance to the nodes that are ready."""
+        return CONNECT_ROUND_TRIPS * max((each.liveness.round_trip_s for each in self.ready()), default=0.0)
+
+    def dial(self, node: int, address: str) -> NodeStream | None:
+        """As `stream_to`, for a caller that can do without it. None: the node has failed a moment ago."""
+        if node not in self.by_node and self._router.is_suspect(node, self._loop.time()):
+            return None
+        return self.stream_to(node, address)
+
+    def is_within_reach(self, node: int) -> bool:
+        """Whether the node has a stream, or may have one in a moment."""
+        stream = self.by_node.get(node)
+        if stream is None:
+            return not self._router.failures_in_a_row(node)
+        return stream.ready or stream.is_awaited
+
+    async def reach(self, address: str, node: int = 0) -> NodeStream:
+        """Connects, and waits until the stream is ready or has ended, or another one is the better choice."""
+        stream = self.open(address, 0 if node in self.by_node else node)
+        while not stream.ready and self.by_address.get(address) is stream:
+            if not stream.is_awaited and self._has_ready():
+                break
+            self._changed.clear()
+            await self._changed.wait()
+        return stream
+
+    def stop_awaiting(self, stream: NodeStream) -> None:
+        """Nothing waits for the stream any more, if another one is ready."""
+        stream.is_awaited = False
+        self._changed.set()
+
+    def take_backlogs(self) -> list[Call]:
+        """Removes the calls that wait for any stream. They are ordered by sequence."""
+        waiting: list[Call] = []
+        for stream in self.by_address.values():
+            waiting += stream.backlog
+            stream.backlog = []
+        return sorted(waiting, key=attrgetter("sequence"))
 
     @contextlib.contextmanager
     def probing(self, address: str) -> Iterator[None]:
@@ -130,12 +182,14 @@ class StreamPool:
             self.by_node[stream.node] = stream
         elif known is not stream:
             stream.abandon("there is another stream to this node")
-        self._router.mark_ready(stream.node)
+        self._router.mark_ready(stream.node, forwards=stream.forwards)
+        self._changed.set()
 
     def remove(self, stream: NodeStream) -> bool:
         """Removes a stream that takes no more calls. True: it was the one its node was reached by."""
         if self.by_address.get(stream.address) is stream:
             del self.by_address[stream.address]
+        self._changed.set()
         if stream.is_unreachable:  # before another stream to the address is opened
             self._spawn(self._channels.drop(stream.address))
         was_used = self._detach(stream, 0)
@@ -232,6 +286,7 @@ class StreamPool:
                 timer.cancel()
         self._endpoints_timer = self._grace_timer = self._probe_timer = None
         self.by_address, self.by_node = {}, {}
+        self._changed.set()
 
     def __repr__(self) -> str:
         return f"<StreamPool {list(self.by_address.values())}>"

@@ -59,6 +59,7 @@ class Link(ABC):
         self.node = 0  # the expected node, then the one that sent the welcome
         self.ready = False
         self.liveness = PeerLiveness()
+        self.connect_s = CONNECT_S
         self.was_welcomed = False
         self.rejection: HoldfastError | None = None  # the node does not know the caller
         self.is_connecting = False  # the node has not accepted the connection yet
@@ -160,8 +161,9 @@ class Link(ABC):
         self.is_connecting = True
         self.liveness.expect_answer(self._loop.time())
         # The write waits for the connection, which a node with a suspended process does not complete.
-        await within_running_time(CONNECT_S * self.liveness.slack, rpc.write(self._hello))
+        await within_running_time(self.connect_s * self.liveness.slack, rpc.write(self._hello))
         self.is_connecting, self._accepted_at = False, self._loop.time()
+        self.liveness.start_round_trip(self._accepted_at)
         async with asyncio.timeout(WELCOME_S):
             return await rpc.read()
 
@@ -234,6 +236,7 @@ class Link(ABC):
     def _frame_sent(self, now: float) -> None:
         if self._in_flight == 0:
             self.liveness.expect_answer(now)
+            self.liveness.start_round_trip(now)
         self._in_flight += 1
         self._start_checks(now)
 

@@ -6,8 +6,8 @@
 
 A node that answers pings is kept, however long its answers take: a shard without a leader answers nothing
 until the election ends. A distant or overloaded node gets more time: twice the longest gap between its
-recent messages. A node that cannot answer pings (its Welcome says so) is given up after HANG_S without an
-answer.
+recent messages, and at least two round trips. A node that cannot answer pings (its Welcome says so) is given
+up after HANG_S without an answer.
 
 A watch depends on a node that may have nothing to send for seconds. Such a node is probed: it is pinged
 although it owes no answer, and given up after IDLE_PONG_S. That is longer than PONG_S, because every watch on
@@ -60,6 +60,9 @@ class PeerLiveness:
         """When the last message arrived."""
         self.is_probed = False
         """The node owes a pong, but no answer."""
+        self.round_trip_s = 0.0
+        """The shortest time in which the node has answered, at most PATIENCE_S_MAX. 0: it never has."""
+        self._asked_at: float | None = None
         self._answered_at = 0.0
         self._pinged_at: float | None = None
         self._checked_at = 0.0
@@ -71,6 +74,10 @@ class PeerLiveness:
         self._answered_at = self.heard_at = now
         self._pinged_at = None
         self.is_probed = False
+
+    def start_round_trip(self, now: float) -> None:
+        """The next answer is to a message that is sent now."""
+        self._asked_at = now
 
     def start_probe(self, now: float) -> None:
         """The caller pings a node that owes no answer."""
@@ -87,6 +94,9 @@ class PeerLiveness:
         self.slack = 1.0
         if is_answer:
             self._answered_at = now
+            if self._asked_at is not None:
+                self.round_trip_s = min(now - self._asked_at, self.round_trip_s or PATIENCE_S_MAX)
+                self._asked_at = None
 
     def continue_after(self, given_up: PeerLiveness) -> None:
         """This connection replaces one to the same node, whose last silence counts as a gap.
@@ -112,7 +122,7 @@ class PeerLiveness:
             self.is_probed = is_probed
         self._checked_at = now
         unanswered = now - self._answered_at
-        hedge = unanswered > HEDGE_AFTER_S
+        hedge = unanswered > max(HEDGE_AFTER_S, 2 * self.round_trip_s)
         if not self.can_ping:
             limit = HANG_S * self.slack
             return LivenessAction(hedge, failure=f"no answer for {limit:.1f} s" if unanswered > limit else "")
@@ -128,4 +138,4 @@ class PeerLiveness:
         return LivenessAction(hedge, failure=f"no message and no pong for {now - self.heard_at:.1f} s")
 
     def _patience(self, usual_s: float) -> float:
-        return max(usual_s, min(2 * self._longest_gap, PATIENCE_S_MAX))
+        return max(usual_s, min(2 * max(self._longest_gap, self.round_trip_s), PATIENCE_S_MAX))

@@ -18,6 +18,8 @@ from holdfast._shared.protocol import wire
 from holdfast.shardmap import ShardMap
 
 PATIENCE: Final = Patience(connect_s=1.0, ping_s=5.0)
+SESSION_PATIENCE: Final = PATIENCE._replace(connect_s=4.0)
+"""Enough for TLS over a satellite. A session does not depend on it: its streams have limits of their own."""
 
 
 class Channels(ChannelPool):
@@ -65,7 +67,8 @@ class Channels(ChannelPool):
 
     def open_responses(self, address: str, method: str, request: bytes) -> Any:
         """Starts a call with one request and a stream of responses. Only a PythonChannel can."""
-        return self.channel(address).stream(method, self._token.metadata(), request)
+        metadata = self._sent[method, address] = self._token.metadata()
+        return self.channel(address).stream(method, metadata, request)
 
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
         """The cluster id and the shard map, as the node knows them. Raises TransportError."""

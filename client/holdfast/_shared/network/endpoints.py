@@ -93,4 +93,5 @@ def _address(written: str, source: str) -> str:
     if not _HOST.fullmatch(RESOLVER.sub("", host)):
         brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
-    return address
+    names_a_name_server = address.startswith("dns://") and not address.startswith("dns:///")
+    return address if names_a_name_server else RESOLVER.sub("", address)

@@ -32,6 +32,7 @@ __all__ = ["OperationMessage", "Result", "StreamRequest", "StreamResponse", "Wat
 
 STREAM = rpc_of(StreamRequest).path
 WATCH = rpc_of(pb.WatchRequest).path
+WATCH_PREFIX = rpc_of(pb.WatchPrefixRequest).path
 GET_MAP = rpc_of(placement_pb2.GetMapRequest).path
 TXN = rpc_of(pb.TxnRequest).path
 LIST_NAMESPACES = rpc_of(placement_pb2.ListNamespacesRequest).path
@@ -245,6 +246,12 @@ def scan(
     return _kind(TAG_SCAN, body.SerializeToString())
 
 
+def scanned_places(kind: Kind, *, is_hashed: bool) -> KeyRange:
+    """A range that contains the places which a scan reads."""
+    keys = OperationMessage.FromString(encoded(kind)).scan.range
+    return KeyRange(keys.places.start, keys.places.end) if is_hashed else KeyRange(keys.start, keys.end)
+
+
 def txn(compares: Iterable[Compare], then: Iterable[Step], otherwise: Iterable[Step]) -> bytes:
     """Operation.txn."""
     body = pb.Txn(
@@ -262,10 +269,10 @@ def renewal(namespace: str, key: bytes, revision: int, ttl_ms: int) -> bytes:
     return pb.TxnRequest(namespace=namespace, txn=body).SerializeToString()
 
 
-def renewed(data: bytes) -> tuple[bool, tuple[str, int]]:
-    """From its TxnResponse: whether it has succeeded; the id and the incarnation of the cluster."""
+def renewed(data: bytes) -> tuple[bool, Token]:
+    """From its TxnResponse: whether it has succeeded, and its token."""
     response = pb.TxnResponse.FromString(data)
-    return response.result.succeeded, (response.header.token.cluster_id, response.header.token.incarnation)
+    return response.result.succeeded, token_from_bytes(response.header.token.SerializeToString())
 
 
 def _compare(compare: Compare) -> pb.Compare:
@@ -340,10 +347,18 @@ def hello(session: bytes, client: str) -> bytes:
 
 
 def frame(
-    namespace: str, operations: Sequence[bytes], token: bytes, answered_below: int, timeout_ms: int
+    namespace: str,
+    operations: Sequence[bytes],
+    token: bytes,
+    answered_below: int,
+    timeout_ms: int,
+    *,
+    forward: bool = False,
 ) -> bytes:
     """A StreamRequest with operations encoded by `operation`. token: serialized, or empty."""
     tail = b"\x28" + varint(answered_below) + b"\x30" + varint(timeout_ms)
+    if forward:
+        tail += b"\x70\x01"
     if token:
         tail += b"\x22" + varint(len(token)) + token
     if namespace != DEFAULT_NAMESPACE:
@@ -454,6 +469,8 @@ def watch_start(
     with_previous: bool,
     keys_only: bool,
     places: KeyRange | None = None,
+    *,
+    with_token: bool = False,
 ) -> bytes:
     """A WatchRequest that starts a watch. It allows the node to pack responses; see `watch_responses`."""
     start = pb.WatchStart(
@@ -462,6 +479,7 @@ def watch_start(
         or_snapshot=or_snapshot,
         with_previous=with_previous,
         keys_only=keys_only,
+        with_token=with_token,
     )
     if point is not None:
         getattr(start, "from").CopyFrom(
@@ -491,7 +509,7 @@ def watch_responses(data: bytes) -> tuple[WatchResponse, ...]:
     return (first, *first.also)
 
 
-def watch_events(response: WatchResponse) -> list[Event]:
+def watch_events(response: WatchResponse | pb.WatchPrefixResponse) -> list[Event]:
     """The events of a response."""
     return [
         Event(

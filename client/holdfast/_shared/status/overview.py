@@ -30,6 +30,11 @@ class NodeReplica(NamedTuple):
     status: ReplicaStatus
 
     @property
+    def is_brief(self) -> bool:
+        """Whether it has only the fields of ListReplicasRequest.for_status."""
+        return not self.status.shard.replicas
+
+    @property
     def group(self) -> int:
         """The id of its Raft group."""
         return self.status.shard.group

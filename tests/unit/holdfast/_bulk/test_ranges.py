@@ -9,7 +9,6 @@ from holdfast._bulk import ranges
 from holdfast.errors import error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
-from holdfast.token import Token
 
 from tests import counted_time
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
@@ -144,7 +143,7 @@ class Restless:
     """A backend whose map changes with every request. It reports this after a while."""
 
     def __init__(self):
-        self.map, self.token, self.token_full = ShardMap(0, ()), Token(), False
+        self.map = ShardMap(0, ())
         self.given_s: list[float] = []
 
     async def submit(self, *asked, is_place):

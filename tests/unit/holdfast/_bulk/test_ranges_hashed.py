@@ -11,7 +11,6 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
-from holdfast.token import Token
 from holdfast.types import Level, Served
 from holdfast.units import Units, even_cuts
 
@@ -31,7 +30,6 @@ class OneNode:
     """The keys of one namespace, served by its map. It checks `looks` keys for each page."""
 
     def __init__(self, cuts: tuple[bytes, ...] = even_cuts(4), looks: int = 7) -> None:
-        self.token, self.token_full = Token("test"), False
         self.keys = set(KEYS)
         self.looks = looks
         self.served = ShardMap(1, shards(*cuts))

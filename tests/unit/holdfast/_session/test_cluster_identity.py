@@ -43,3 +43,20 @@ def test_calls_fail_immediately_if_the_cluster_was_replaced(monkeypatch):
                     await call("n", timeout_s=600)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("name", "incarnation"), [("other", 5), ("ours", 9)])
+def test_behind_a_tunnel_another_cluster_at_the_addresses_of_the_map_replaces_nothing(name, incarnation):
+    """Until the tunnel leads to it too."""
+    identity, token, nodes = ClusterIdentity(), Token("ours", incarnation=5), {1: "a:1", 2: "b:1", 3: "c:1"}
+    identity.endpoints = ["tunnel:1"]
+
+    def is_replaced_after(address):
+        with pytest.raises(RefusedError):
+            identity.check(token, name, address, incarnation)
+        return identity.is_successor(token, address, nodes) or identity.replacement_error(
+            token, lambda: nodes
+        )
+
+    assert not any(map(is_replaced_after, nodes.values()))
+    assert is_replaced_after("tunnel:1")

@@ -244,7 +244,7 @@ def test_namespaces_do_not_share_a_frame():
             line = session.streams.by_node[1]
             for namespace in ("default", "other"):
                 call = session.submit("default", b"k", b"k", b"\x42\x00", 1, 5.0)
-                line._queues["default"].remove(call)
+                line._queues["default", False].remove(call)
                 call.namespace = namespace
                 line.push(call, asyncio.get_running_loop().time())
             await cluster.nodes[0].until(lambda: len(cluster.nodes[0].frames) == 3)
@@ -287,7 +287,7 @@ def test_a_call_that_would_wait_too_long_is_refused(monkeypatch):
             await node.until(lambda: node.frames)
             waiting = asyncio.ensure_future(client.put("waiting", "v", timeout_s=590))
             await asyncio.sleep(0)
-            (first,) = line._queues["default"]
+            (first,) = line._queues["default", False]
             first.queued_at -= 100  # as if it had waited that long
             with pytest.raises(BusyError) as caught:
                 await client.put("in vain", "v", timeout_s=199)
@@ -319,7 +319,7 @@ def test_a_delay_that_the_node_did_not_cause_refuses_no_call(why):
             await node.until(lambda: node.frames)
             waiting = asyncio.ensure_future(client.put("waiting", "v", timeout_s=590))
             await asyncio.sleep(0)
-            (first,) = line._queues["default"]
+            (first,) = line._queues["default", False]
             first.queued_at -= 100  # as if it had waited that long
             if why == "all have ended":
                 waiting.cancel()

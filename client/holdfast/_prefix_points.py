@@ -1,0 +1,72 @@
+"""Converts between the point of Watch.WatchPrefix and the points of a watch's parts.
+
+The format is PrefixPoint of proto/holdfast_node/v1/prefix_point.proto, followed by a checksum. The SDK does
+not have that package, so it describes the fields that it needs itself. All others are kept as they came.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from functools import cache
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from holdfast.keys import KeyRange
+from holdfast.units import Units
+
+CRC_BYTES: Final = 4
+
+
+class Piece(NamedTuple):
+    """How far a range of places has come. Group 0: its snapshot is incomplete."""
+
+    places: KeyRange
+    group: int = 0
+    revision: int = 0
+
+
+@cache
+def _message_class() -> Any:
+    field = descriptor_pb2.FieldDescriptorProto
+    file = descriptor_pb2.FileDescriptorProto(name="prefix_point.proto", syntax="proto3")
+    add = file.message_type.add(name="PrefixPoint").field.add
+    add(name="cluster_id", number=1, type=field.TYPE_STRING, label=field.LABEL_OPTIONAL)
+    add(name="incarnation", number=2, type=field.TYPE_UINT64, label=field.LABEL_OPTIONAL)
+    add(name="units", number=4, type=field.TYPE_BYTES, label=field.LABEL_OPTIONAL)
+    add(name="cuts", number=5, type=field.TYPE_BYTES, label=field.LABEL_REPEATED)
+    add(name="groups", number=6, type=field.TYPE_UINT64, label=field.LABEL_REPEATED)
+    add(name="revisions", number=7, type=field.TYPE_UINT64, label=field.LABEL_REPEATED)
+    add(name="partial_snapshots", number=8, type=field.TYPE_BOOL, label=field.LABEL_OPTIONAL)
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName("PrefixPoint"))
+
+
+class PrefixPoint:
+    """A point that a node has sent. places: those of the whole prefix."""
+
+    def __init__(self, data: bytes, places: KeyRange) -> None:
+        self._message = message = _message_class().FromString(data[:-CRC_BYTES])
+        self.cluster_id: str = message.cluster_id
+        self.incarnation: int = message.incarnation
+        ranges = [KeyRange(*bounds) for bounds in pairwise((places.start, *message.cuts, places.end))]
+        self.pieces = [Piece(*each) for each in zip(ranges, message.groups, message.revisions, strict=True)]
+
+    def has_units(self, units: Units) -> bool:
+        """Whether its places were computed by these units."""
+        return bool(
+            self._message.units == (b"%b%d" % (units.separator, units.parts) if units.hashed else b"")
+        )
+
+    def moved_to(self, pieces: Sequence[Piece], *, with_snapshots: bool) -> bytes:
+        """The point of the same prefix with other pieces, which are in order and cover it."""
+        message = self._message
+        message.cuts[:] = [piece.places.start for piece in pieces[1:]]
+        message.groups[:] = [piece.group for piece in pieces]
+        message.revisions[:] = [piece.revision for piece in pieces]
+        message.partial_snapshots = with_snapshots
+        content: bytes = message.SerializeToString()
+        return content + zlib.crc32(content).to_bytes(CRC_BYTES)

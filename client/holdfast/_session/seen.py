@@ -1,0 +1,96 @@
+"""What a session has seen, and what that demands of its SESSION reads.
+
+Invariant: whatever a program is given has been added here before, with its token or without one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from holdfast._session.claims import UNKNOWN_GROUP, Claims, Span
+from holdfast._shared.protocol import wire
+from holdfast.keys import KeyRange, namespace_span, position
+from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry
+
+
+def span_of(namespace: str, places: KeyRange) -> Span:
+    """The positions of these places."""
+    end = position(namespace, places.end) if places.end else namespace_span(namespace)[1]
+    return Span(position(namespace, places.start), end)
+
+
+class Seen:
+    """The token of a session, and its claims.
+
+    Attributes:
+        token: of the answers that it has received itself.
+        is_full: something has not fitted, so all SESSION reads must be LINEARIZABLE.
+    """
+
+    def __init__(self, token: Token) -> None:
+        self.token = token
+        self.claims = Claims()
+        self.is_full = False
+
+    def add(self, entry: TokenEntry) -> None:
+        """Adds the entry of an answer."""
+        try:
+            if not self.token.raise_to(entry):
+                self.is_full = True
+        except BadTokenError:
+            self.is_full = True  # a defect of the node: later reads become stronger, never weaker
+
+    def add_encoded(self, data: bytes, span: Span) -> None:
+        """Adds the token of a unary call or of its stream. span: what it has shown, in case it has none."""
+        try:
+            token = wire.token_from_bytes(data)
+            if token.entries and self.token.merge(token):
+                return
+        except BadTokenError:
+            pass  # of an incarnation that the session does not follow yet
+        self.claims.add_unknown(span)
+
+    def add_imported(self, other: Token) -> None:
+        """Adds the token of another session. Raises BadTokenError if that is of another cluster."""
+        self.token.merge(Token(other.cluster_id, incarnation=other.incarnation))
+        for entry in other.entries:
+            if len(self.claims) > 2 * ENTRIES_MAX:
+                self.is_full = True
+            elif not self.token.covers(Token(entries=(entry,))):
+                self.claims.add(entry)
+
+    def exported(self) -> Token | None:
+        """The token for another session. None: not all of it fits."""
+        if self.is_full:
+            return None
+        try:
+            return self._token_of((*self.token.entries, *self.claims.imported()))
+        except BadTokenError:
+            return None
+
+    def is_claimed(self, span: Span) -> bool:
+        """Whether a read of these positions depends on a claim."""
+        return bool(self.claims.within(span, self.token))
+
+    def needs_leader(self, span: Span) -> bool:
+        """Whether no token can describe what a SESSION read of these positions must see."""
+        claimed = self.claims.within(span, self.token)
+        return self.is_full or any(entry.group == UNKNOWN_GROUP for entry in claimed)
+
+    def token_for(self, spans: Iterable[Span]) -> Token:
+        """The token for SESSION reads of these positions."""
+        entries: list[TokenEntry] = []
+        for span in spans:
+            entries += self.token.overlapping(*span)
+            if self.claims:
+                entries += (e for e in self.claims.within(span, self.token) if e.group != UNKNOWN_GROUP)
+        try:
+            return self._token_of(entries)
+        except BadTokenError:  # too many: one entry that demands as much as each of them
+            self.is_full = True
+            group, index = max((entry.group, entry.index) for entry in entries)
+            start, end = min(entry.start for entry in entries), max(entry.end for entry in entries)
+            return self._token_of([TokenEntry(start, end, group, index)])
+
+    def _token_of(self, entries: Iterable[TokenEntry]) -> Token:
+        return Token(self.token.cluster_id, sorted(entries), self.token.incarnation)

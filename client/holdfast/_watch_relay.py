@@ -1,0 +1,286 @@
+"""Serves a watch by Watch.WatchPrefix at any node, while one of its shards has no replica within reach.
+
+The call is for the longest prefix that contains the watch's keys; other keys are dropped here. A first call
+only fetches the present point of that prefix. The relay then takes over: it puts in the points of the parts,
+and calls again from there.
+
+Invariants:
+
+- The parts stay as they are for subscriptions at replicas, so either way can continue the other.
+- Until the relay has taken over, the subscriptions go on. So a shard that is down holds up no other one.
+- It keeps neither the watch nor the client alive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import weakref
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
+from typing import Final, Protocol
+
+from holdfast._prefix_points import Piece, PrefixPoint
+from holdfast._session import unary
+from holdfast._session.seen import span_of
+from holdfast._session.session import Session
+from holdfast._shared import retry
+from holdfast._shared.network.transport_error import TransportError
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KEY_BYTES_MAX, KeyRange
+from holdfast.token import other_origin
+from holdfast.types import Event, WatchPoint
+from holdfast.units import EVERYWHERE
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.watch import Watch, WatchPart
+
+REVIEW_S: Final = 2.0  # between two looks whether the replicas are within reach again
+
+
+class RelayListener(Protocol):
+    """The owner of the subscriptions."""
+
+    def on_relay_start(self, parts: list[WatchPart]) -> None:
+        """The relay serves these parts from now on."""
+
+    def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
+        """The relay serves nothing any more."""
+
+
+def add_unknown(session: Session, namespace: str, places: KeyRange) -> None:
+    """Notes that a watch has shown these places without a token. Whole shards keep the claims few."""
+    shard = session.map.at(namespace, places.start)
+    is_in_shard = shard is not None and shard.range.covers(places)
+    session.seen.claims.add_unknown(span_of(namespace, shard.range if shard and is_in_shard else places))
+
+
+def prefix_of(keys: KeyRange) -> bytes:
+    """The longest prefix that all keys of the range have."""
+    prefixes = (keys.start[:length] for length in range(min(len(keys.start), KEY_BYTES_MAX), -1, -1))
+    return next(prefix for prefix in prefixes if KeyRange.of_prefix(prefix).covers(keys))
+
+
+class WatchRelay:
+    """One attempt to serve a watch. It starts at once, and ends with `on_relay_end` or `cancel`."""
+
+    def __init__(self, session: Session, watch: Watch, listener: RelayListener) -> None:
+        self.has_taken_over = False
+        self._session = session
+        self._watch = weakref.ref(watch)
+        self._listener = weakref.ref(listener)
+        self._parts = watch.parts
+        self._namespace = watch.namespace
+        self._in_snapshot: set[WatchPart] = set()
+        self._resumed = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._review_at = 0.0
+        is_exact = bool(watch.keys.start) and watch.keys.end == watch.keys.start + b"\0"
+        self._request = pb.WatchPrefixRequest(
+            namespace=watch.namespace,
+            prefix=watch.keys.start if is_exact else prefix_of(watch.keys),
+            exact=is_exact,
+            with_previous=watch.with_previous,
+            keys_only=watch.keys_only,
+            with_token=watch.shows_events,
+        )
+        keys = watch.keys if is_exact else KeyRange.of_prefix(self._request.prefix)
+        self._places = watch.units.places_of(keys) or EVERYWHERE
+        self._task = session.spawn(self._run())
+
+    def cancel(self) -> None:
+        """Ends the relay without a word to its listener."""
+        self._task.cancel()
+
+    def resume(self) -> None:
+        """A part is not paused any more."""
+        self._resumed.set()
+
+    async def _run(self) -> None:
+        try:
+            await self._serve()
+            failure = error(Reason.STOPPED, "its relay has ended")
+        except HoldfastError as problem:
+            failure = problem.with_traceback(None)
+        if not self.has_taken_over:  # the parts would start the next one at once
+            await asyncio.sleep(max(failure.retry_after_ms, retry.BACKOFF_MS_MAX) / 1000)
+        listener, watch = self._listener(), self._watch()
+        if listener is not None and watch is not None:
+            listener.on_relay_end(self, watch, failure)
+
+    async def _serve(self) -> None:
+        async with aclosing(self._responses()) as responses:
+            first = await anext(responses, None)
+        if first is None or not self._is_needed() or not self._take_over(first):
+            return
+        async with aclosing(self._responses()) as responses:
+            async for response in responses:
+                self._receive(response)
+                while any(part.paused for part in self._parts):
+                    self._resumed.clear()
+                    await self._resumed.wait()
+                if self._loop.time() >= self._review_at and not self._in_snapshot and not self._is_needed():
+                    return
+
+    async def _responses(self) -> AsyncGenerator[pb.WatchPrefixResponse]:
+        """Those of one call. Raises HoldfastError."""
+        session, method = self._session, wire.WATCH_PREFIX
+        ready = session.streams.ready()
+        if not ready:
+            return
+        address = random.choice(ready).address
+        try:
+            async with aclosing(unary.responses(session, address, method, self._request)) as messages:
+                async for data in messages:
+                    yield pb.WatchPrefixResponse.FromString(data)
+        except TransportError as problem:
+            failure = unary.note_failure(session, address, problem, is_write=False)
+            if failure.reason is not Reason.UNAUTHENTICATED or not session.channels.has_newer_token(
+                address, method
+            ):
+                raise failure from None
+
+    def _is_needed(self) -> bool:
+        """Whether a shard still has no replica with a stream. It tries to connect to them."""
+        router, now = self._session.router, self._loop.time()
+        self._review_at = now + REVIEW_S
+        shards = {
+            shard for part in self._parts for shard in router.map.overlapping(self._namespace, part.keys)
+        }
+        distant = sorted(shard for shard in shards if not router.has_ready_replica(shard))
+        self._session.streams.connect(router.unconnected(distant, now))
+        return bool(distant)
+
+    # ---- the start ----
+
+    def _take_over(self, first: pb.WatchPrefixResponse) -> bool:
+        """Makes the request continue at the points of the parts. False: the watch has ended."""
+        listener, watch = self._listener(), self._watch()
+        if listener is None or watch is None:
+            return False
+        present = self._point_of(first, watch)
+        for part in self._parts:
+            if part.point and other_origin("", part.point.incarnation, "", present.incarnation):
+                if not watch.or_snapshot:
+                    raise error(Reason.COMPACTED, "the cluster was created again: start a new watch")
+                part.point = None
+        self.has_taken_over = True
+        listener.on_relay_start(self._parts)
+        pieces = []
+        for part, piece in self._parts_in(present):
+            part.in_snapshot = False
+            if part.point is None and not watch.or_snapshot:
+                watch.feed(part, (), _watch_point(piece, present))
+            position = (part.point.group, part.point.revision) if part.point else ()
+            pieces.append(Piece(part.keys, *position))
+        pieces = _filled_up(pieces, present.pieces)
+        self._request.point = present.moved_to(pieces, with_snapshots=watch.or_snapshot)
+        self._request.or_snapshot = self._request.partial_snapshots = watch.or_snapshot
+        return True
+
+    def _point_of(self, response: pb.WatchPrefixResponse, watch: Watch) -> PrefixPoint:
+        point = PrefixPoint(response.point, self._places)
+        if not point.has_units(watch.units):
+            message = f"namespace {watch.namespace!r} was deleted and created again: start a new watch"
+            raise error(Reason.COMPACTED, message)
+        return point
+
+    def _parts_in(self, point: PrefixPoint) -> list[tuple[WatchPart, Piece]]:
+        """The parts in order, each with the piece that contains it. Cuts those that lie in several."""
+        starts = [piece.places.start for piece in point.pieces]
+        found: list[tuple[WatchPart, Piece]] = []
+        for part in sorted(self._parts, key=lambda part: part.keys.start):
+            at = bisect_right(starts, part.keys.start) - 1
+            if point.pieces[at].places.covers(part.keys):
+                found.append((part, point.pieces[at]))
+            else:
+                found += self._cut(part, point.pieces[at:])
+        self._parts[:] = [part for part, _ in found]
+        return found
+
+    def _cut(self, whole: WatchPart, pieces: list[Piece]) -> Iterator[tuple[WatchPart, Piece]]:
+        for piece in pieces:
+            keys = whole.keys.intersect(piece.places)
+            if keys.is_empty():
+                break
+            part = whole.cut(keys)
+            part.in_snapshot = whole.in_snapshot
+            if whole in self._in_snapshot:
+                self._in_snapshot.add(part)
+            yield part, piece
+        self._in_snapshot.discard(whole)
+
+    # ---- responses ----
+
+    def _receive(self, response: pb.WatchPrefixResponse) -> None:
+        watch = self._watch()
+        if watch is None or watch.over:
+            return
+        point = self._point_of(response, watch)
+        parts = self._parts_in(point)
+        forgotten = (
+            [EVERYWHERE] if response.start_over else [KeyRange(p.start, p.end) for p in response.forget]
+        )
+        events = self._by_part(wire.watch_events(response), watch)
+        for part, piece in parts:
+            part.attempts = part.tried = 0
+            if any(not places.intersect(part.keys).is_empty() for places in forgotten):
+                part.point, part.in_snapshot = None, False
+                self._in_snapshot.add(part)
+            caught_up = bool(piece.group) and part in self._in_snapshot
+            if watch.shows_events and (part in events or caught_up):
+                self._add_to_seen(response, part)
+            if caught_up:
+                self._in_snapshot.remove(part)
+            _feed(watch, part, events.get(part, []), _watch_point(piece, point), caught_up=caught_up)
+            part.paused |= watch.is_full(part)
+
+    def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
+        """The events of the watch's own keys."""
+        starts = [part.keys.start for part in self._parts]
+        found: dict[WatchPart, list[Event]] = defaultdict(list)
+        for event in events:
+            if event.key in watch.keys:
+                found[self._parts[bisect_right(starts, watch.units.placed(event.key)) - 1]].append(event)
+        return found
+
+    def _add_to_seen(self, response: pb.WatchPrefixResponse, part: WatchPart) -> None:
+        span, seen, token = span_of(self._namespace, part.keys), self._session.seen, response.token
+        entries = [entry for entry in token.entries if entry.start < span.end and span.start < entry.end]
+        if not entries or token.incarnation != seen.token.incarnation:
+            add_unknown(self._session, self._namespace, part.keys)
+            return
+        for entry in entries:
+            seen.add(wire.token_entry(entry))
+
+
+def _watch_point(piece: Piece, point: PrefixPoint) -> WatchPoint | None:
+    if not piece.group:
+        return None
+    return WatchPoint(piece.group, piece.revision, b"", b"", point.cluster_id, point.incarnation)
+
+
+def _filled_up(own: list[Piece], present: list[Piece]) -> list[Piece]:
+    """Adds the places of the prefix that lie before and behind those of the watch."""
+    start, end = own[0].places.start, own[-1].places.end
+
+    def within(places: KeyRange) -> list[Piece]:
+        cut = (piece._replace(places=piece.places.intersect(places)) for piece in present)
+        return [piece for piece in cut if not piece.places.is_empty()]
+
+    before = within(KeyRange(b"", start)) if start else []
+    behind = within(KeyRange(end, b"")) if end else []
+    return [*before, *own, *behind]
+
+
+def _feed(
+    watch: Watch, part: WatchPart, events: list[Event], point: WatchPoint | None, *, caught_up: bool
+) -> None:
+    """As `Watch.feed`, for a response that may have events from before and after a split or merge."""
+    if point is not None and part.point is not None and point.group != part.point.group:
+        watch.feed(part, events, None)  # their group is not known, so no point can lie between them
+        watch.feed(part, (), point)
+    elif events or caught_up or (point is not None and part.point != part.here(point)):
+        watch.feed(part, events, point, caught_up=caught_up)

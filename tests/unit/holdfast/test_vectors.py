@@ -1,0 +1,32 @@
+"""The SDK against client/vectors.json, which the packages of all languages share."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from holdfast import InvalidError
+from holdfast._shared.network.endpoints import find_credentials, parse_endpoints
+from holdfast.units import Units
+
+VECTORS = json.loads((Path(__file__).parents[3] / "client/vectors.json").read_text(encoding="utf-8"))
+
+
+@pytest.mark.parametrize("vector", VECTORS["endpoints"], ids=lambda vector: vector["text"])
+def test_endpoints_are_read_as_in_every_language(vector):
+    assert list(parse_endpoints(vector["text"])) == vector["addresses"]
+    assert (find_credentials(None, vector["text"]) is not None) == vector["tls"]
+
+
+@pytest.mark.parametrize("text", VECTORS["refused_endpoints"])
+def test_wrong_endpoints_are_refused_without_their_password(text):
+    with pytest.raises(InvalidError) as raised:
+        parse_endpoints(text)
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("vector", VECTORS["places"], ids=lambda vector: vector["hash"])
+def test_keys_have_the_same_places_in_every_language(vector):
+    units, key = Units(vector["parts"], vector["separator"].encode(), hashed=True), vector["key"].encode()
+    assert units.placed(key) == bytes.fromhex(vector["hash"]) + key
