@@ -125,7 +125,9 @@ class FakeBackend:
     def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace
         self.is_evicting = evicts
-        self.seen = Seen(Token(CLUSTER_ID))
+        self.token = Token(CLUSTER_ID)
+        self.token_full = False  # the fake has one shard
+        self.seen = Seen(self.token)
         self.store = FakeStore()
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # of the latest document of each device

@@ -185,6 +185,7 @@ STOPS_AT = {
     "holdfast.v1": (
         "holdfast._session.streams.stream",
         "holdfast.watch",
+        "holdfast._watch_relay",
         "holdfast._admin.*",
         "holdfast.admin.*",
         "holdfast._shared.documents.*",

@@ -67,7 +67,6 @@ PACED_SHARE: Final = 0.2
 
 If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
 """
-_NOT_UP_TO_TOKEN: Final = frozenset({Reason.LAGGING, Reason.WRONG_SHARD})
 _SERVED: Final = ((Served, ServedByLease), (ServedDirectly, ServedDirectlyByLease))
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
@@ -409,7 +408,7 @@ class Session:
                 failure = _with_unreachable_leader(failure)
             older = (known for known in failure.shards if known.group < shard.group)
             node_is_behind = any(place in known.range for known in older)
-        is_refused_for_token = call.level == SESSION and failure.reason in _NOT_UP_TO_TOKEN
+        is_refused_for_token = call.level == SESSION and retry.may_be_behind_token(failure)
         if is_refused_for_token and self.seen.is_claimed(span_of(call.namespace, call.places)):
             call.make_linearizable()  # the claim may be false, and then no replica will ever reach it
         self._retry_or_fail(

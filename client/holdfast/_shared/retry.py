@@ -440,6 +440,11 @@ def is_unstored(failure: HoldfastError) -> bool:
     return failure.field == UNSTORED and failure.reason is Reason.BUSY
 
 
+def may_be_behind_token(failure: HoldfastError) -> bool:
+    """Whether a SESSION read may have been refused for an index or a group that its token names."""
+    return failure.reason in (Reason.LAGGING, Reason.WRONG_SHARD)
+
+
 def has_wrong_time(failure: HoldfastError) -> bool:
     """Whether a write was refused for its not_after: it has passed, or is too far ahead."""
     return failure.reason is Reason.TOO_LATE or (
