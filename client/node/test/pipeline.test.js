@@ -31,6 +31,27 @@ test("reads and writes of a key take turns in the order of the program", async (
   await Promise.all(calls);
 });
 
+test("only plain puts share a frame, or plain increments, because a shard records no failure", async (context) => {
+  const { client, node } = await start(context);
+  const calls = [
+    client.put("k", "1", { ifAbsent: true }),
+    client.delete("k"),
+    client.put("k", "2"),
+    client.put("k", "3", { ttlMs: 1000 }),
+    client.put("k", "4", { ifRevision: 0 }),
+    client.increment("k"),
+    client.increment("k", { by: 2 }),
+    client.increment("k", { maximum: 0 }),
+    client.increment("k"),
+  ];
+  for (const expected of [1, 1, 2, 1, 2, 1, 1]) {
+    const frame = await node.frames.take();
+    assert.equal(frame.operations.length, expected);
+    frame.answer();
+  }
+  await Promise.all(calls);
+});
+
 test("a transaction takes its turn at all its keys", async (context) => {
   const { client, node } = await start(context);
   const steps = ["a", "b"].map((key) => ({ op: "delete", key }));

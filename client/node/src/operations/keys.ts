@@ -7,7 +7,7 @@ import type { GetTimeResponse__Output } from "../generated/holdfast/v1/GetTimeRe
 import type { Header__Output } from "../generated/holdfast/v1/Header";
 import type { IncrementResponse__Output } from "../generated/holdfast/v1/IncrementResponse";
 import type { TxnResponse__Output } from "../generated/holdfast/v1/TxnResponse";
-import type { Attempt, Framed, Level, Operation, Reply } from "../pipeline/call";
+import type { Attempt, Framed, Level, Operation, Reply, RunKind } from "../pipeline/call";
 import type { Bytes } from "../types";
 import { OPERATION_OVERHEAD_BYTES, Result } from "../wire/frames";
 import { decode, toToken } from "../wire/messages";
@@ -68,6 +68,7 @@ abstract class KeyOperation implements Operation<Result>, Framed {
     readonly orderedKeys: readonly Binary[],
     readonly level: Level,
     protected readonly encoded: Buffer,
+    readonly runKind: RunKind | undefined = undefined,
   ) {}
 
   get isRead(): boolean {
@@ -125,8 +126,14 @@ abstract class KeyOperation implements Operation<Result>, Framed {
 }
 
 class Write extends KeyOperation {
-  constructor(kind: Kind, key: Binary, body: Buffer, orderedKeys = [key]) {
-    super(kind, key, orderedKeys, "LINEARIZABLE", body);
+  constructor(kind: Kind, key: Binary, body: Buffer, runKind?: RunKind) {
+    super(kind, key, [key], "LINEARIZABLE", body, runKind);
+  }
+}
+
+class Transaction extends KeyOperation {
+  constructor(keys: Binary[], body: Buffer) {
+    super(TXN, keys[0] ?? "", keys, "LINEARIZABLE", body);
   }
 }
 
@@ -173,7 +180,8 @@ export function get(key: Binary, options: check.Checked<typeof check.READ>): Ope
 }
 
 export function put(key: Binary, value: Bytes, options: check.Checked<typeof check.PUT>): Operation<Result> {
-  return new Write(PUT, key, encodePut(value, options));
+  const hasCondition = options.ifAbsent || options.ifPresent || options.ifRevision !== undefined;
+  return new Write(PUT, key, encodePut(value, options), hasCondition ? undefined : "put");
 }
 
 export function remove(key: Binary, options: check.Checked<typeof check.DELETE>): Operation<Result> {
@@ -181,7 +189,8 @@ export function remove(key: Binary, options: check.Checked<typeof check.DELETE>)
 }
 
 export function increment(key: Binary, options: check.Checked<typeof check.INCREMENT>): Operation<Result> {
-  return new Write(INCREMENT, key, encodeIncrement(options));
+  const hasBound = options.minimum !== undefined || options.maximum !== undefined;
+  return new Write(INCREMENT, key, encodeIncrement(options), hasBound ? undefined : "increment");
 }
 
 /** ttlMs: 0 for no expiry. */
@@ -237,7 +246,7 @@ export function txn(compares: TxnPart[], then: TxnPart[], otherwise: TxnPart[]):
     check.invalid("txn", `may have 1 MiB, but has ${body.length} bytes`);
   }
   const keys = [...new Set([...compares, ...then, ...otherwise].map(({ key }) => key))];
-  return new Write(TXN, keys[0] ?? "", body, keys);
+  return new Transaction(keys, body);
 }
 
 /** For Cache.GetTime. */

@@ -51,12 +51,19 @@ export interface Operation<Value = unknown> {
   reply(response: Buffer, attempt: Attempt): Reply<Value>;
 }
 
+export type RunKind = "put" | "increment";
+
 /** An operation as a part of a frame. */
 export interface Framed {
   /** The number of its field in the message Operation. */
   readonly kind: number;
   /** Empty for a transaction, which has its own keys. */
   readonly framedKey: Binary;
+  /**
+   * Consecutive writes of a key with the same value here may share a frame. Undefined: it may fail by the state of its
+   * key. A shard records no failure, so after a lost answer its retry could succeed behind later writes.
+   */
+  readonly runKind: RunKind | undefined;
   /** About what it adds to a frame. */
   readonly sizeBytes: number;
   body(level: Level): Buffer;

@@ -1,9 +1,10 @@
 // Lets the calls of each key take effect in the order in which they were made.
 //
-// Consecutive reads run together, and so do consecutive writes, as one run. Everything else waits until the calls
-// before it have ended. All queues are in the order of the calls, so transactions cannot wait for each other in a cycle.
+// Consecutive reads run together, and so do consecutive writes of one `runKind`, as one run. Everything else waits
+// until the calls before it have ended. All queues are in the order of the calls, so transactions cannot wait for each
+// other in a cycle.
 import type { Binary } from "../wire/protobuf";
-import { type Call, FRAME_BYTES_MAX, FRAME_OPERATIONS_MAX, Run } from "./call";
+import { type Call, FRAME_BYTES_MAX, FRAME_OPERATIONS_MAX, Run, type RunKind } from "./call";
 import { Fifo } from "./fifo";
 
 export class KeyQueue {
@@ -19,9 +20,8 @@ function isRead({ operation }: Call): boolean {
   return operation.isRead;
 }
 
-/** A write of one key on the stream. */
-function canShareRun({ operation }: Call): boolean {
-  return !operation.isRead && Boolean(operation.framed?.framedKey);
+function runKindOf({ operation }: Call): RunKind | undefined {
+  return operation.framed?.runKind;
 }
 
 export class KeyOrder {
@@ -71,8 +71,9 @@ export class KeyOrder {
     for (let call = this.next(queue); call; call = this.next(queue)) {
       if (queue.running && !(queue.isReading && isRead(call))) break;
       queue.isReading = isRead(call);
-      if (canShareRun(call)) {
-        this.started.push(this.takeWrites(queue));
+      const runKind = runKindOf(call);
+      if (runKind) {
+        this.started.push(this.takeWrites(queue, runKind));
       } else {
         this.giveTurn(queue, call);
         if (call.turns.length === call.operation.orderedKeys.length) this.started.push(new Run([call]));
@@ -81,10 +82,10 @@ export class KeyOrder {
     if (!queue.running) this.queues.delete(queue.key);
   }
 
-  private takeWrites(queue: KeyQueue): Run {
+  private takeWrites(queue: KeyQueue, runKind: RunKind): Run {
     const calls: Call[] = [];
     let sizeBytes = 0;
-    for (let call = this.next(queue); call && canShareRun(call); call = this.next(queue)) {
+    for (let call = this.next(queue); call && runKindOf(call) === runKind; call = this.next(queue)) {
       sizeBytes += call.operation.framed?.sizeBytes ?? 0;
       if (calls.length === FRAME_OPERATIONS_MAX || (calls.length && sizeBytes > FRAME_BYTES_MAX)) break;
       this.giveTurn(queue, call);
