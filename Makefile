@@ -53,12 +53,13 @@ lint: setup #: ruff, Biome for the console, and the layers of ARCHITECTURE.md
 lint-proto: setup #: buf, and whether the committed stubs are those of proto/
 	$(PY) tests/repo/stubs.py
 	.ci/buf lint
-lint-clients: #: linters and type checkers of all Go code, and of the packages for Node.js and Java (needs Go, npm, Maven)
+lint-clients: #: linters of all Go code; linters and own tests of the three packages (needs Go, npm, Maven)
 	! gofmt -d client/go examples/go bench tests 2>&1 | grep .
 	for module in client/go examples/go tests/conformance/drivers; do go vet -C $$module -trimpath ./... || exit; done
 	go vet -C client/go -trimpath $(GOLOAD)
+	go test -C client/go -trimpath .
 	npm ci --prefix client/node --no-audit --no-fund --prefer-offline && npm test --prefix client/node
-	mvn --batch-mode --quiet --file client/java compile spotless:check pmd:check
+	mvn --batch-mode --quiet --file client/java test spotless:check pmd:check
 types: setup #: mypy --strict
 	.venv/bin/mypy
 format: setup ## let ruff and Biome rewrite what they can
