@@ -246,10 +246,20 @@ def losing_first_answers():
         lost = error(Reason.LEADERSHIP_LOST, "on purpose", outcome=Outcome.UNKNOWN)
         return write(
             shard, session, answered_below, data, ops, deadline,
-            lambda outcome, index: done(lost if is_first else outcome, index), author,
+            lambda outcome, index: done([lost] * len(ops) if is_first else outcome, index), author,
         )  # fmt: skip
 
     return patch.object(Shard, "write", writing)
+
+
+@with_cluster(1)
+async def test_a_refused_write_is_not_retried_while_a_later_one_of_its_key_is_in_doubt(cluster):
+    stream = Bare(cluster, 1)
+
+    with losing_first_answers(), refusing_first_write(Reason.NOT_LEADER):
+        first, second, read = await stream.ask(put(b"k", b"1"), put(b"k", b"2"), get(b"k"))
+
+    assert (first.error.outcome, second.HasField("error"), read.value) == (Outcome.REFUSED, False, b"2")
 
 
 FAILING_FIRST = {

@@ -462,7 +462,7 @@ class Gateway:
         """Learns from a failed attempt, then retries the request or ends it."""
         request.batch, attempts = None, self._attempts_of(request)
         if (run := request.asked.run) is not None:
-            run.mark_failed(request)
+            run.mark_failed(request, failure)
             self._advance_soon(run)
         if request.asked.is_once:
             attempts.note(failure)

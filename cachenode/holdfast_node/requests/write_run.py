@@ -5,7 +5,8 @@ due travel together, and the others wait for the outcome of that batch.
 
 Invariants:
 - At most one batch has writes of the run, and no earlier write is waiting outside it.
-- A write gets no further attempt once the shard has decided about a later one. It fails instead.
+- A write gets no further attempt once the shard has decided about a later one. It fails instead. So does a
+  refused write while a later one is in doubt, because that one may have taken effect.
 - A write that has ended with an unknown outcome has no place in the order.
 
 A shard keeps no record of a failure. If the answer to a batch is lost, its retry could therefore apply a
@@ -21,6 +22,7 @@ from collections.abc import Hashable
 from typing import Final, Generic, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
 
 VERDICTS: Final = frozenset((Reason.CONDITION_FAILED, Reason.WRONG_TYPE, Reason.PREVIOUS_NOT_KEPT))
 """Like a success, these errors depend on the state of the key."""
@@ -46,7 +48,10 @@ class WriteRun(Generic[W, B]):
         refusal: if it is set, no further write is attempted, and each fails with it.
     """
 
-    __slots__ = ("_decided", "_due", "_numbers", "_positions", "_sent", "_waiting", "batch", "refusal")
+    __slots__ = (
+        "_decided", "_doubted", "_due", "_in_doubt", "_numbers", "_positions", "_sent", "_waiting", "batch",
+        "refusal",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.batch: B | None = None
@@ -57,6 +62,8 @@ class WriteRun(Generic[W, B]):
         self._due: set[W] = set()  # waiting writes that wait for nothing but their place
         self._sent: set[W] = set()
         self._decided = -1  # the latest position that has a success or a verdict
+        self._in_doubt: set[W] = set()
+        self._doubted = -1  # the latest position that has had an unknown outcome
 
     def add(self, write: W) -> None:
         """Appends a write."""
@@ -82,9 +89,10 @@ class WriteRun(Generic[W, B]):
 
     def refusal_of(self, write: W) -> HoldfastError | None:
         """Why the write must have no further attempt."""
-        if self._positions[write] < self._decided:
+        position = self._positions[write]
+        if position < self._decided or (position < self._doubted and write not in self._in_doubt):
             return error(
-                Reason.BUSY, "a later write of this key has taken effect, so this one is not retried"
+                Reason.BUSY, "a later write of this key has overtaken this one, which is not retried"
             )
         return self.refusal
 
@@ -97,8 +105,11 @@ class WriteRun(Generic[W, B]):
         """The write has succeeded, or has got one of the VERDICTS."""
         self._decided = max(self._decided, self._positions[write])
 
-    def mark_failed(self, write: W) -> None:
+    def mark_failed(self, write: W, failure: HoldfastError) -> None:
         """Its attempt has failed. It waits again, and is not due yet."""
+        if failure.outcome is not Outcome.REFUSED:
+            self._in_doubt.add(write)
+            self._doubted = max(self._doubted, self._positions[write])
         self._leave_batch(write)
         insort(self._waiting, write, key=self._positions.__getitem__)
 
@@ -109,6 +120,7 @@ class WriteRun(Generic[W, B]):
             del self._waiting[at]
         del self._positions[write]
         self._due.discard(write)
+        self._in_doubt.discard(write)
         self._leave_batch(write)
 
     def _leave_batch(self, write: W) -> None:

@@ -17,7 +17,7 @@ import java.util.Queue;
  * Decides what follows an attempt: the end of its call, or a retry.
  *
  * <p>A turn is retried only when none of its calls is in flight, and a write is not retried once a later one of its
- * turn was served. So writes of a key never overtake each other.
+ * turn was served. Nor is a refused write while a later one is in doubt. So writes of a key never overtake each other.
  */
 final class Results {
     private static final int REPAIRS_MAX = 2;
@@ -96,11 +96,11 @@ final class Results {
     /** Continues with the open calls of a turn, once none is in flight. */
     void settle(Turn turn) {
         if (turn.inFlight > 0 || turn.open == 0) return;
+        int lastInDoubt = turn.lastInDoubt();
         for (var call : turn.calls) {
             if (call.isEnded) continue;
-            if (call.position < turn.lastServed) {
-                call.failure =
-                        Failures.withNote(call.failure, "not retried, because a later write of its key was served");
+            if (call.position < turn.lastServed || (call.position < lastInDoubt && !call.isInDoubt)) {
+                call.failure = Failures.withNote(call.failure, "not retried, because a later write has overtaken it");
                 pipeline.end(call);
             } else if (call.failure != null && turn.retryAt > call.lastStart()) {
                 pipeline.end(call);

@@ -50,6 +50,15 @@ final class Turn {
         return calls.size() < Outbox.FRAME_OPERATIONS && size + call.size() <= Outbox.FRAME_BYTES;
     }
 
+    /** The position of the last open write that may have taken effect. -1: none. */
+    int lastInDoubt() {
+        int last = -1;
+        for (var call : calls) {
+            if (call.isInDoubt && !call.isEnded) last = call.position;
+        }
+        return last;
+    }
+
     /** Null: all have ended. */
     Call<?> firstOpen() {
         for (var call : calls) {

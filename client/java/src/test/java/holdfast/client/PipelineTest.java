@@ -16,6 +16,7 @@ import holdfast.v1.Types.TokenEntry;
 import io.grpc.Context;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -134,6 +135,20 @@ class PipelineTest {
         }
         for (int round = 0; round < reads.size(); round++)
             assertEquals("" + round, reads.get(round).join());
+    }
+
+    @Test
+    void aRefusedWriteIsNotRetriedWhileALaterOneOfItsKeyIsInDoubt() throws InterruptedException {
+        connect();
+        heldPut("k");
+        var earlier = cache.async().put("k", "earlier");
+        var later = cache.async().put("k", "later");
+        var fates = new ArrayDeque<>(List.of(Fate.REFUSE_AS_BUSY, Fate.SERVE_AND_BREAK_STREAM));
+        node.fate = arrival -> fates.isEmpty() ? Fate.SERVE : fates.remove();
+        node.release();
+        later.join();
+        assertEquals(OUTCOME_REFUSED, failureOf(earlier).outcome());
+        assertEquals("later", cache.get("k").orElseThrow().value());
     }
 
     @Test
