@@ -71,6 +71,8 @@ PLACEMENT: Final = (
     "rolling-restart",
 )
 DAMAGE: Final = ("torn-tail", "bit-flip-wal", "bit-flip-snapshot", "wiped-disk")
+REPLACEMENT_S: Final = 24.0
+"""After damage, a node is replaced. That copies all data, which grows during a run."""
 HANDOVERS: Final = ("lead-again", "transfer-leader", "reshape")
 
 
@@ -106,7 +108,7 @@ SCENARIOS: Final[Mapping[str, tuple[Part, ...]]] = {
         Part("set", POWER, 0.1, 10.0, hands=2),
         Part("session", PLACEMENT, 0.1),
         Part("watch", ("kill-leader", "isolate-leader", "reset"), 0.05),
-        Part("bank", DAMAGE, 0.15, 8.0, 5.0, hands=2, pace=0.6),
+        Part("bank", DAMAGE, 0.15, REPLACEMENT_S, 5.0, hands=2, pace=0.6),
         Part("ttl", ("lead-again",), 0.05, pace=0.25),
     ),
     "time": (
@@ -116,7 +118,7 @@ SCENARIOS: Final[Mapping[str, tuple[Part, ...]]] = {
         Part("ttl", tuple(name for name in DISKS if name not in WRONG_CLOCKS), 0.15),
         Part("ttl", POWER, 0.1, 10.0),
         Part("ttl", PLACEMENT, 0.1, nodes_min=4),
-        Part("ttl", DAMAGE, 0.1, 8.0, 5.0),
+        Part("ttl", DAMAGE, 0.1, REPLACEMENT_S, 5.0),
         Part("ttl", ("lead-again", *PROCESSES, *NETWORK, *PLACEMENT), 0.15, side_by_side=2),
     ),
     "quick": (
