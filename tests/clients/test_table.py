@@ -589,7 +589,8 @@ def test_a_write_without_an_answer_is_unknown(name, start, plain, key):
     eventually(lambda: not client.send("put", key=key, value="1").exception(), "the client is connected")
     plain.nodes[1].signal(signal.SIGSTOP)
     try:
-        answers = client.send("increment", key=key, by="1"), client.send("put_many", items={key: "1"})
+        items = {f"{key}other": "1"}  # a write of the same key may wait for the first, and is then never sent
+        answers = client.send("increment", key=key, by="1"), client.send("put_many", items=items)
         assert [answer.exception(60).outcome for answer in answers] == ["UNKNOWN"] * 2
     finally:
         plain.nodes[1].signal(signal.SIGCONT)
