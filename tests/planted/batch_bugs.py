@@ -126,7 +126,7 @@ RELAY_BUGS = (
         what="a write of a stream is retried although a later one of its key has succeeded",
         rule="Order",
         shown_by="a leader refuses the first write of a batch, and applies the second",
-        edits=(Edit("holdfast_node.requests.write_run", "< self._decided:", "< self._decided - 1:"),),
+        edits=(Edit("holdfast_node.requests.write_run", "< self._decided or", "< self._decided - 1 or"),),
     ),
     Bug(
         name="run-takes-any-write",
