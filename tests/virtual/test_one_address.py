@@ -11,10 +11,13 @@ from holdfast import EventKind, Level, MarkKind, NearCache
 from holdfast._admin import survey
 from holdfast._admin.connection import Connection
 from holdfast._shared.status.problems import find_problems
+from holdfast.errors import Reason, error
+from holdfast.types import Outcome
 from holdfast_chaos.cluster.links import CLIENTS, between
 from holdfast_cli.backup.sources import Sources
 from holdfast_node.rpc.cache.relay import Relay
 from holdfast_node.rpc.cache.stream import CacheStream
+from holdfast_node.shard.shard import Shard
 
 from tests.virtual.scenarios import nodes_of, paused, with_cluster
 from tests.virtual.world import until
@@ -120,6 +123,29 @@ async def test_calls_go_around_a_route_that_breaks_and_count_once(cluster):
 
     assert (await client.get("k")).value == b"10"
     assert await cluster.leader() == leader
+
+
+@with_cluster()
+async def test_a_forwarded_write_that_is_too_late_after_a_lost_answer_is_not_sent_as_a_new_one(cluster):
+    """The client has made one attempt, and the node two. Between them all clocks have stepped."""
+    await cluster.create("far", replicas=1)
+    client = await cluster.client("far", endpoints=tunnel_to(cluster, await stranger_to(cluster, "far")))
+    await client.put("k", "0")
+    write, lost = Shard.write, error(Reason.LEADERSHIP_LOST, "lost", outcome=Outcome.UNKNOWN)
+
+    def lose_answer(shard, session, answered_below, data, ops, deadline, done, author=""):
+        def applied(_outcome, index):
+            cluster.world.wall_offset_ms.update(dict.fromkeys(cluster.numbers, 60_000))
+            asyncio.get_running_loop().call_later(5, done, lost, index)
+
+        Shard.write = write
+        return write(shard, session, answered_below, data, ops, deadline, applied, author)
+
+    with patch.object(Shard, "write", lose_answer), pytest.raises(holdfast.UnknownOutcomeError) as failure:
+        await client.increment("k")
+
+    assert failure.value.reason is Reason.TOO_LATE
+    assert (await client.get("k")).value == b"1"
 
 
 @with_cluster()

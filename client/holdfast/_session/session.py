@@ -383,6 +383,8 @@ class Session:
             call.table.pop(call.sequence, None)
             return
         now = self._loop.time()
+        # Whatever the reason: a node that forwards makes attempts of its own.
+        call.in_doubt |= call.level == WRITE and failure.outcome is Outcome.UNKNOWN
         if failure.reason is Reason.UNAUTHENTICATED and self.channels.has_newer_token(stream.address):
             stream.abandon("the API token has changed")
             failure = error(Reason.STOPPED, failure.message)
@@ -471,7 +473,6 @@ class Session:
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
         call.attempts += 1
-        call.in_doubt |= is_write and failure.outcome is Outcome.UNKNOWN
         replaced = self._identity.replacement_error
         if not self.streams.ready() and (gone := replaced(self.token, self.router.nodes)):
             self._fail(call, gone)
