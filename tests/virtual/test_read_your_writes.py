@@ -111,3 +111,36 @@ async def test_a_replica_that_is_behind_does_not_serve_an_older_device(cluster, 
     with patch("holdfast.devices._remote.RemoteDevices._leader", return_value=behind):
         assert (await stranger.devices.get("door", level=Level.SESSION)).desired == {"n": 1}
         assert (await reader.devices.get("door", level=Level.SESSION)).desired == {"n": 2}
+
+
+@pytest.mark.parametrize("what", ["key", "device"])
+@with_cluster()
+async def test_a_map_from_before_a_namespace_was_created_again_hides_no_entry_of_the_token(cluster, what):
+    """By the reader's map the name is in the first shard, and now it is in the second."""
+    await cluster.create("things", cuts=[b"m"], eviction="EVICTION_NOEVICT")
+    reader = await cluster.client("things")
+    await reader.get("a", level=Level.ANY)
+    await asyncio.sleep(0.5)
+    await cluster.ask("DeleteNamespace", name="things", confirm="things")
+    await cluster.create("things", hashed=True, shards=2, eviction="EVICTION_NOEVICT")
+    await asyncio.sleep(0.5)
+    writer, (_, shard) = await cluster.client("things"), await cluster.shards("things")
+    locate = writer._backend.map.locate
+    name = next(name for name in "abcdefghijkl" if locate("things", name.encode()).group == shard.group)
+    leader = await cluster.leader(shard.group)
+    behind = cluster.others(leader)[0].number
+    await writer.devices.update(name, {"n": 1})
+    await asyncio.sleep(0.5)
+    cluster.links(leader, behind).change(delay_s=0.1)
+
+    await writer.devices.update(name, {"n": 2})
+    written = await writer.get(name)
+    reader.merge_token(writer.token)
+
+    assert reader._backend.map.group(shard.group) is None
+    if what == "key":
+        with patch("holdfast._session.router.Router.reader_of", return_value=behind):
+            assert (await reader.get(name, level=Level.SESSION)).revision == written.revision
+    else:
+        with patch("holdfast.devices._remote.RemoteDevices._leader", return_value=behind):
+            assert (await reader.devices.get(name, level=Level.SESSION)).desired == {"n": 2}

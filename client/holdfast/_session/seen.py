@@ -77,6 +77,11 @@ class Seen:
         claimed = self.claims.within(span, self.token)
         return self.is_full or any(entry.group == UNKNOWN_GROUP for entry in claimed)
 
+    def latest_group(self, span: Span) -> int:
+        """The latest group that the token or an imported entry has for these positions; 0: none."""
+        entries = (*self.token.overlapping(*span), *self.claims.within(span, self.token))
+        return max((entry.group for entry in entries if entry.group != UNKNOWN_GROUP), default=0)
+
     def token_for(self, spans: Iterable[Span]) -> Token:
         """The token for SESSION reads of these positions."""
         entries: list[TokenEntry] = []

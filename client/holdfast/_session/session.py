@@ -51,6 +51,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import Token
 from holdfast.types import Level, Outcome, Served, ServedByLease, ServedDirectly, ServedDirectlyByLease
+from holdfast.units import EVERYWHERE
 
 if TYPE_CHECKING:
     from holdfast._session.tracing import Tracer
@@ -518,6 +519,16 @@ class Session:
         """The shard map, as far as this session knows it."""
         return self.router.map
 
+    def is_map_behind(self, namespace: str) -> bool:
+        """Whether the session has seen a later group of the namespace than its map has.
+
+        The namespace may then have been created again with other units, so the map's places may be wrong.
+        """
+        latest = self.seen.latest_group(span_of(namespace, EVERYWHERE))
+        if not latest or self.map.group(latest):
+            return False
+        return all(shard.group < latest for shard in self.map.overlapping(namespace, EVERYWHERE))
+
     def refresh_map(self) -> None:
         """Fetches the shard map in the background."""
         if not self.closed:
@@ -783,6 +794,9 @@ class Session:
             return b"", answered_below
         namespace = session_reads[0].namespace
         ranges = {call.places for call in session_reads}
+        groups = {call.group for call in session_reads}
+        if self.is_map_behind(namespace) or not all(map(self.map.group, groups)):
+            ranges = {EVERYWHERE}  # the map that has routed them may have had other places
         token = self.seen.token_for(span_of(namespace, places) for places in ranges)
         return wire.token_bytes(token), answered_below
 

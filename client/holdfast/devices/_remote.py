@@ -75,7 +75,9 @@ class RemoteDevices:
         span = span_of(request.namespace, KeyRange(place, place + b"\0"))
         sent = None
         if request.level == request.LEVEL_SESSION:
-            if seen.needs_leader(span) or session.map.at(request.namespace, place) is None:
+            if is_map_behind := session.is_map_behind(request.namespace):
+                session.refresh_map()
+            if is_map_behind or seen.needs_leader(span) or session.map.at(request.namespace, place) is None:
                 request.level = request.LEVEL_LINEARIZABLE
             else:
                 sent = seen.token_for([span])
