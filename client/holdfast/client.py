@@ -697,7 +697,8 @@ class Client:
         """What this session has read and written, as bytes.
 
         Pass it to another client with `merge_token` or `connect(session=...)`. Reads of that client at level
-        SESSION then see everything this client has seen.
+        SESSION then see everything this client has seen, except for answers that have no token, such as
+        those of `devices.list`. Those count once this client has read their shards linearizably.
 
         Raises:
             HoldfastError: BAD_TOKEN: the session has used more key ranges than a token can hold (1024).
