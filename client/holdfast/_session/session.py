@@ -51,6 +51,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import Token
 from holdfast.types import Level, Outcome, Served, ServedByLease, ServedDirectly, ServedDirectlyByLease
+from holdfast.units import EVERYWHERE
 
 if TYPE_CHECKING:
     from holdfast._session.tracing import Tracer
@@ -383,6 +384,8 @@ class Session:
             call.table.pop(call.sequence, None)
             return
         now = self._loop.time()
+        # Whatever the reason: a node that forwards makes attempts of its own.
+        call.in_doubt |= call.level == WRITE and failure.outcome is Outcome.UNKNOWN
         if failure.reason is Reason.UNAUTHENTICATED and self.channels.has_newer_token(stream.address):
             stream.abandon("the API token has changed")
             failure = error(Reason.STOPPED, failure.message)
@@ -471,7 +474,6 @@ class Session:
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
         call.attempts += 1
-        call.in_doubt |= is_write and failure.outcome is Outcome.UNKNOWN
         replaced = self._identity.replacement_error
         if not self.streams.ready() and (gone := replaced(self.token, self.router.nodes)):
             self._fail(call, gone)
@@ -516,6 +518,16 @@ class Session:
     def map(self) -> ShardMap:
         """The shard map, as far as this session knows it."""
         return self.router.map
+
+    def is_map_behind(self, namespace: str) -> bool:
+        """Whether the session has seen a later group of the namespace than its map has.
+
+        The namespace may then have been created again with other units, so the map's places may be wrong.
+        """
+        latest = self.seen.latest_group(span_of(namespace, EVERYWHERE))
+        if not latest or self.map.group(latest):
+            return False
+        return all(shard.group < latest for shard in self.map.overlapping(namespace, EVERYWHERE))
 
     def refresh_map(self) -> None:
         """Fetches the shard map in the background."""
@@ -782,6 +794,9 @@ class Session:
             return b"", answered_below
         namespace = session_reads[0].namespace
         ranges = {call.places for call in session_reads}
+        groups = {call.group for call in session_reads}
+        if self.is_map_behind(namespace) or not all(map(self.map.group, groups)):
+            ranges = {EVERYWHERE}  # the map that has routed them may have had other places
         token = self.seen.token_for(span_of(namespace, places) for places in ranges)
         return wire.token_bytes(token), answered_below
 
