@@ -41,7 +41,8 @@ type fakeNode struct {
 	welcome     *pb.Welcome
 	isFrozen    bool
 	isBlackHole bool
-	refusal     error // of streams
+	refusal     error         // of streams
+	roundTrip   time.Duration // delays the welcome
 	requests    []*received
 }
 
@@ -222,7 +223,8 @@ func (n *fakeNode) readFrames(template received) {
 		case n.refusal != nil:
 			r.end <- n.refusal
 		case frame.Hello != nil:
-			r.send(&pb.StreamResponse{Welcome: n.welcome})
+			response := &pb.StreamResponse{Welcome: proto.CloneOf(n.welcome)}
+			time.AfterFunc(n.roundTrip, func() { r.send(response) })
 		case !n.isFrozen:
 			r.send(&pb.StreamResponse{Pong: true})
 		}

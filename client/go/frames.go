@@ -91,6 +91,7 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 	}
 	s.expectAnswer(now)
 	timeout := time.Millisecond
+	size := 0
 	for _, k := range builder.calls {
 		if k.isTooLate(now) {
 			s.fail(k, interrupted(context.DeadlineExceeded, "while the call waited in the client"))
@@ -106,6 +107,7 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 		c.backlog.setWaiting(k, false)
 		s.liveness.allowFor(k.losses, now)
 		timeout = max(timeout, k.deadline.Sub(now))
+		size += k.size
 		request.Operations = append(request.Operations, &k.operation)
 	}
 	builder.operations = request.Operations
@@ -113,7 +115,7 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 	if sent.unanswered == 0 {
 		return nil
 	}
-	s.window.add(sent)
+	s.window.add(sent, size)
 	request.TimeoutMs = uint32(min(timeout, maxFrameTimeout).Milliseconds())
 	request.AnsweredBelow = c.writes.answeredBelow()
 	return s.detach(request)

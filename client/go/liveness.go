@@ -9,6 +9,8 @@ const (
 	idlePingAfter  = 2 * time.Second
 	idlePongWait   = 2 * time.Second // longer, because all watches at the node then have to move
 	lossesExpireIn = 10 * time.Second
+	// bytesPerRoundTrip is the least that flow control lets a client send: half of a node's window.
+	bytesPerRoundTrip = 128 << 10
 )
 
 // reliance is how much the client depends on a node at the moment.
@@ -24,8 +26,9 @@ const (
 // long its results take. It reads no clock.
 type liveness struct {
 	silentSince time.Time
-	pingedAt    time.Time // zero: no pong is due
-	roundTrip   time.Duration
+	pingedAt    time.Time     // zero: no pong is due
+	roundTrip   time.Duration // the latest, which includes the time in queues
+	fastestTrip time.Duration
 	losses      int // each doubles the wait
 	lossesAt    time.Time
 }
@@ -43,6 +46,7 @@ func (l *liveness) expect(now time.Time) {
 func (l *liveness) hear(now time.Time, isPong bool) {
 	if isPong && l.awaitsPong() {
 		l.roundTrip = now.Sub(l.pingedAt)
+		l.fastestTrip = min(l.fastestTrip, l.roundTrip)
 	}
 	l.silentSince = now
 	l.pingedAt = time.Time{}
@@ -81,9 +85,9 @@ func (l *liveness) startPing(now time.Time, need reliance) bool {
 	return true
 }
 
-// isLost reports whether the node must be given up.
-func (l *liveness) isLost(now time.Time, need reliance) bool {
-	wait := l.wait()
+// isLost reports whether the node must be given up. A ping waits behind the bytes that the node has not read yet.
+func (l *liveness) isLost(now time.Time, need reliance, unreadBytes int64) bool {
+	wait := l.wait() + time.Duration(unreadBytes/bytesPerRoundTrip)*l.fastestTrip
 	if need != awaiting {
 		wait = max(wait, idlePongWait)
 	}

@@ -102,6 +102,7 @@ func (q *queue) prune() {
 type frame struct {
 	sentAt     time.Time
 	unanswered int
+	end        int64  // window.sentBytes with this frame
 	isHeard    bool   // it has a result
 	claims     uint64 // session.claims when it was sent
 }
@@ -112,6 +113,8 @@ type window struct {
 	open      int      // frames with unanswered operations
 	unheard   []*frame // frames without any result that still count, oldest first
 	usualWait time.Duration
+	sentBytes int64
+	readBytes int64 // up to the end of the latest frame that has a result
 }
 
 // delay returns how long the next frame must wait, unless a result arrives first.
@@ -132,7 +135,12 @@ func (w *window) isFull() bool { return w.open >= max(w.limit-1, 1) }
 
 func (w *window) isHalfFull() bool { return 2*w.open >= w.limit }
 
-func (w *window) add(sent *frame) {
+// unreadBytes returns how much may still be on its way to the node.
+func (w *window) unreadBytes() int64 { return w.sentBytes - w.readBytes }
+
+func (w *window) add(sent *frame, size int) {
+	w.sentBytes += int64(size)
+	sent.end = w.sentBytes
 	w.open++
 	w.unheard = append(w.unheard, sent)
 }
@@ -147,6 +155,7 @@ func (w *window) answer(of *frame, now time.Time) {
 		return
 	}
 	of.isHeard = true
+	w.readBytes = max(w.readBytes, of.end)
 	// A frame that was stuck for seconds must not make the next stuck frame count for long.
 	waited := min(now.Sub(of.sentAt), max(4*w.usualWait, minFramePatience))
 	w.usualWait += (waited - w.usualWait) / 8

@@ -47,6 +47,6 @@ func TestAPauseOfTheProcessBlamesNoNode(t *testing.T) {
 	var l liveness
 	equal(t, "pinging", l.startPing(now, awaiting), true)
 	l.excuse(time.Minute)
-	equal(t, "giving up after the pause", l.isLost(now.Add(time.Minute), awaiting), false)
-	equal(t, "giving up later", l.isLost(now.Add(time.Minute+pongWait), awaiting), true)
+	equal(t, "giving up after the pause", l.isLost(now.Add(time.Minute), awaiting, 0), false)
+	equal(t, "giving up later", l.isLost(now.Add(time.Minute+pongWait), awaiting, 0), true)
 }

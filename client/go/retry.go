@@ -22,6 +22,7 @@ type retryState struct {
 	failures     int
 	failedAt     *link     // nil: the next attempt is routed like the first
 	reported     *Error    // the most telling failure
+	retriedFor   *Error    // the failure before the current attempt
 	inDoubtSince time.Time // no attempt that may have had an effect began earlier; zero: there is none
 	attemptBegan time.Time // of the current attempt, unless it is the first
 	losses       int       // streams that were given up while they had this call
@@ -53,6 +54,9 @@ func (c *Client) awaitRetry(ctx context.Context, k *call, failure *Error) *Error
 			k.inDoubtSince = k.attemptBegan
 		}
 	}
+	if failure.cause != nil && k.retriedFor != nil {
+		failure.Message += ", after this failure: " + k.retriedFor.Message
+	}
 	isMisrouted := k.route.isDirect && isRoutingError(failure)
 	if !isMisrouted && (k.reported == nil || failure.weight() >= k.reported.weight() || !k.reported.isTransient()) {
 		k.reported = failure
@@ -73,6 +77,7 @@ func (c *Client) awaitRetry(ctx context.Context, k *call, failure *Error) *Error
 	}
 
 	k.failedAt = k.route.link
+	k.retriedFor = failure
 	pause := retryPause(failure, k.failures, maxRetryPause)
 	if failure.Reason == pb.Reason_REASON_BUSY {
 		k.failedAt = nil // Through another node it would only add to the load.

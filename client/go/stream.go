@@ -92,7 +92,8 @@ func (s *stream) greet(ctx context.Context) (err error) {
 	s.origin = origin{cluster: s.welcome.ClusterId, incarnation: s.welcome.Incarnation}
 	s.forwards = s.welcome.Forwards
 	s.window.limit = int(s.welcome.FramesInFlightMax)
-	s.liveness = liveness{silentSince: time.Now(), roundTrip: time.Since(sentAt)}
+	roundTrip := time.Since(sentAt)
+	s.liveness = liveness{silentSince: time.Now(), roundTrip: roundTrip, fastestTrip: roundTrip}
 	return nil
 }
 
@@ -220,7 +221,7 @@ func (s *stream) check(now time.Time, apiToken string) {
 	switch {
 	case l.isRetired && need != awaiting:
 		l.drop(refusal(pb.Reason_REASON_STOPPED, "the connection to %s was replaced", l.address))
-	case s.liveness.isLost(now, need):
+	case s.liveness.isLost(now, need, s.window.unreadBytes()):
 		s.wasSilent = true
 		silence := now.Sub(s.liveness.silentSince).Round(time.Millisecond)
 		l.drop(refusal(pb.Reason_REASON_DEADLINE, "%s has been silent for %v", l.address, silence))

@@ -285,6 +285,37 @@ func TestACallThatSilencesEachNodeGetsMoreTime(t *testing.T) {
 	})
 }
 
+func TestAFarNodeGetsTimeToReadALargeFrame(t *testing.T) {
+	const roundTrip = 600 * time.Millisecond
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) { n.roundTrip = roundTrip })
+		client := cluster.connect(1)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		put := start(func() (uint64, error) { return client.Put(ctx, "a", make([]byte, 1<<20)) })
+		large := cluster.next()
+		cluster.change(frozen, 1) // The ping waits behind the frame.
+		time.Sleep(8 * roundTrip)
+		equal(t, "the number of retries", len(cluster.arrived()), 0)
+		large.succeed()
+		put.succeeds(t)
+
+		startPut(ctx, client, "a")
+		cluster.next()
+		time.Sleep(5 * roundTrip)
+		equal(t, "the number of retries of a small frame", len(cluster.arrived()), 1)
+	})
+}
+
+func TestACallThatRunsOutOfTimeSaysWhyItWasRetried(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		get := startGet(t.Context(), cluster.connect(1), "a", Linearizable)
+		cluster.next().breakOff()
+		failure := get.fails(t, pb.Reason_REASON_DEADLINE, Refused)
+		equal(t, "naming the cause in "+failure.Message, strings.Contains(failure.Message, "the connection broke"), true)
+	})
+}
+
 func TestMetadataWithAMeaningMakesACallUnary(t *testing.T) {
 	for _, name := range []string{"authorization", "holdfast-namespace", "traceparent"} {
 		inCluster(t, func(t *testing.T, cluster *fakeCluster) {
