@@ -295,7 +295,8 @@ func encodePatch(field string, patch any) (string, *Error) {
 		return "", nil
 	}
 	if text[0] != '{' {
-		return "", invalid("%s is a %T, which is no JSON object: give a map, a struct or a json.RawMessage", field, patch)
+		return "", invalid("%s is a %T with the JSON %.40s, but must be an object: give a map, a struct, or {...} as json.RawMessage",
+			field, patch, text)
 	}
 	return text, checkText(field, text)
 }

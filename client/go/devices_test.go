@@ -1,6 +1,8 @@
 package holdfast
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +41,11 @@ func TestAPatchMustBeAnObject(t *testing.T) {
 			t.Errorf("a %T was accepted", patch)
 		}
 	}
+}
+
+func TestTheErrorAboutAPatchShowsItsJSON(t *testing.T) {
+	_, failure := encodePatch("Desired", json.RawMessage("[1]"))
+	equal(t, "showing the JSON in "+failure.Message, strings.Contains(failure.Message, "[1]"), true)
 }
 
 func TestARetriedDeviceDeleteSparesTheNextDocument(t *testing.T) {

@@ -134,7 +134,8 @@ func (w *watch[Response]) follow(ctx context.Context) *Error {
 	w.spend(time.Since(began))
 	if !timer.Stop() {
 		return refusal(pb.Reason_REASON_DEADLINE,
-			"the watch at %s has not caught up within the timeout: see whether each shard has a majority", l.address)
+			"the watch at %s has not caught up in time: see whether each shard has a majority, or raise Config.Timeout for a slow link",
+			l.address)
 	}
 	return l.explain(err)
 }
