@@ -38,6 +38,13 @@ func TestTheNamespaceIsLeftOutWhereAbsentMeansSomethingElse(t *testing.T) {
 	equal(t, "that with metadata", conn.namespaceFor(named, pb.Cache_Get_FullMethodName), "")
 }
 
+func TestAStreamingCallOfAStubGetsTheNamespace(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		must(pb.NewDevicesClient(cluster.connect(1).Conn()).Watch(t.Context(), &pb.DevicesWatchRequest{}))
+		equal(t, "the namespace", cluster.next().message.(*pb.DevicesWatchRequest).Namespace, testNamespace)
+	})
+}
+
 func TestStubsAvoidASilentNode(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		stub := pb.NewDevicesClient(cluster.connect(1).Conn())

@@ -6,6 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
@@ -32,6 +35,35 @@ func TestADeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
 		go client.GetDevice(t.Context(), "lamp", Session)
 		read := cluster.next().message.(*pb.DevicesGetRequest)
 		equalMessage(t, "the token", decodeToken(read.Token), tokenWith(groupEntry(1, 5)))
+	})
+}
+
+func TestASessionReadIsNotOlderThanAFailedCondition(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		update := start(func() (UpdatedDevice, error) {
+			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}}, IfVersion(1))
+		})
+		details := &pb.Error{Reason: pb.Reason_REASON_CONDITION_FAILED, Outcome: Refused}
+		cluster.next().end <- must(status.New(codes.FailedPrecondition, "").WithDetails(details)).Err()
+		update.fails(t, pb.Reason_REASON_CONDITION_FAILED, Refused)
+
+		go client.GetDevice(t.Context(), "lamp", Session)
+		equal(t, "the level", cluster.next().message.(*pb.DevicesGetRequest).Level, pb.DevicesGetRequest_LEVEL_UNSPECIFIED)
+	})
+}
+
+func TestASessionReadIsNotOlderThanAWatchedDevice(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		go func() {
+			for range client.WatchDevice(t.Context(), "lamp", DeviceWatch{}) {
+				client.GetDevice(t.Context(), "lamp", Session)
+			}
+		}()
+		token := tokenWith(groupEntry(1, 5))
+		cluster.next().send(&pb.DevicesWatchResponse{Point: "one", Token: encodeToken(token)})
+		equalMessage(t, "the token", decodeToken(cluster.next().message.(*pb.DevicesGetRequest).Token), token)
 	})
 }
 

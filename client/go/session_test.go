@@ -62,6 +62,22 @@ func TestASessionReadSendsOnlyWhatCoversItsKey(t *testing.T) {
 	})
 }
 
+func TestTheTokenOfAFrameCoversAllItsReads(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(blackHole, 1, 2)
+		client := cluster.connect(3)
+		token := tokenWith(groupEntry(1, 5), groupEntry(2, 8))
+		merge(t, client, token)
+		for range maxUnheardFrames {
+			startGet(t.Context(), client, "a", Any)
+		}
+		cluster.arrived()
+		startGet(t.Context(), client, "a", Session)
+		startGet(t.Context(), client, "z", Session)
+		equalMessage(t, "the token", cluster.next().frame().Token, token)
+	})
+}
+
 func TestWithAStaleMapASessionReadSendsTheWholeNamespace(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		client := cluster.connect(1)

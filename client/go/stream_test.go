@@ -24,6 +24,7 @@ func TestACallGoesToTheLeaderThatAnswersName(t *testing.T) {
 		put := startPut(t.Context(), client, "a")
 		first := cluster.next()
 		equal(t, "the node", first.node, 1)
+		equal(t, "the namespace", first.frame().Namespace, testNamespace)
 		equal(t, "forward", first.frame().Forward, false)
 		first.refuse(pb.Reason_REASON_NOT_LEADER)
 
@@ -132,6 +133,13 @@ func TestAnsweredBelowWaitsForAWriteThatWasOvertaken(t *testing.T) {
 			equal(t, "answered_below", fast.frame().AnsweredBelow, slow.operation().Sequence)
 			fast.succeed()
 		}
+		traced := startPut(metadata.AppendToOutgoingContext(t.Context(), "traceparent", "given"), client, "z")
+		unary := cluster.next()
+		id := unary.message.(*pb.PutRequest).RequestId
+		equal(t, "answered_below of a unary call", id.AnsweredBelow, slow.operation().Sequence)
+		unary.reply(&pb.PutResponse{})
+		traced.succeeds(t)
+
 		slow.succeed()
 		synctest.Wait()
 		startPut(t.Context(), client, "z")
@@ -214,6 +222,21 @@ func TestACallThatHasUsedMostOfItsTimeIsNotSent(t *testing.T) {
 		time.Sleep(defaultTimeout * 95 / 100)
 		first.succeed()
 		late.fails(t, pb.Reason_REASON_DEADLINE, Refused)
+	})
+}
+
+func TestACallBehindALongBacklogIsRefusedAtOnce(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) { n.welcome.FramesInFlightMax = 2 })
+		client := cluster.connect(1)
+		startPut(t.Context(), client, "a")
+		for range freeBacklog {
+			go client.Get(t.Context(), "a")
+		}
+		synctest.Wait()
+		startPut(t.Context(), client, "a") // It finds the congestion, which is measured from now on.
+		time.Sleep(time.Second)
+		startPut(t.Context(), client, "a").fails(t, pb.Reason_REASON_BUSY, Refused)
 	})
 }
 
