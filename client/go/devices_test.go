@@ -1,8 +1,13 @@
 package holdfast
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
@@ -33,12 +38,46 @@ func TestADeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
 	})
 }
 
+func TestASessionReadIsNotOlderThanAFailedCondition(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		update := start(func() (UpdatedDevice, error) {
+			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}}, IfVersion(1))
+		})
+		details := &pb.Error{Reason: pb.Reason_REASON_CONDITION_FAILED, Outcome: Refused}
+		cluster.next().end <- must(status.New(codes.FailedPrecondition, "").WithDetails(details)).Err()
+		update.fails(t, pb.Reason_REASON_CONDITION_FAILED, Refused)
+
+		go client.GetDevice(t.Context(), "lamp", Session)
+		equal(t, "the level", cluster.next().message.(*pb.DevicesGetRequest).Level, pb.DevicesGetRequest_LEVEL_UNSPECIFIED)
+	})
+}
+
+func TestASessionReadIsNotOlderThanAWatchedDevice(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		go func() {
+			for range client.WatchDevice(t.Context(), "lamp", DeviceWatch{}) {
+				client.GetDevice(t.Context(), "lamp", Session)
+			}
+		}()
+		token := tokenWith(groupEntry(1, 5))
+		cluster.next().send(&pb.DevicesWatchResponse{Point: "one", Token: encodeToken(token)})
+		equalMessage(t, "the token", decodeToken(cluster.next().message.(*pb.DevicesGetRequest).Token), token)
+	})
+}
+
 func TestAPatchMustBeAnObject(t *testing.T) {
 	for _, patch := range []any{`{"a": 1}`, []byte(`{"a": 1}`), []int{1}, func() {}} {
 		if _, failure := encodePatch("Desired", patch); failure == nil {
 			t.Errorf("a %T was accepted", patch)
 		}
 	}
+}
+
+func TestTheErrorAboutAPatchShowsItsJSON(t *testing.T) {
+	_, failure := encodePatch("Desired", json.RawMessage("[1]"))
+	equal(t, "showing the JSON in "+failure.Message, strings.Contains(failure.Message, "[1]"), true)
 }
 
 func TestARetriedDeviceDeleteSparesTheNextDocument(t *testing.T) {

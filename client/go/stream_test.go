@@ -24,6 +24,7 @@ func TestACallGoesToTheLeaderThatAnswersName(t *testing.T) {
 		put := startPut(t.Context(), client, "a")
 		first := cluster.next()
 		equal(t, "the node", first.node, 1)
+		equal(t, "the namespace", first.frame().Namespace, testNamespace)
 		equal(t, "forward", first.frame().Forward, false)
 		first.refuse(pb.Reason_REASON_NOT_LEADER)
 
@@ -132,6 +133,13 @@ func TestAnsweredBelowWaitsForAWriteThatWasOvertaken(t *testing.T) {
 			equal(t, "answered_below", fast.frame().AnsweredBelow, slow.operation().Sequence)
 			fast.succeed()
 		}
+		traced := startPut(metadata.AppendToOutgoingContext(t.Context(), "traceparent", "given"), client, "z")
+		unary := cluster.next()
+		id := unary.message.(*pb.PutRequest).RequestId
+		equal(t, "answered_below of a unary call", id.AnsweredBelow, slow.operation().Sequence)
+		unary.reply(&pb.PutResponse{})
+		traced.succeeds(t)
+
 		slow.succeed()
 		synctest.Wait()
 		startPut(t.Context(), client, "z")
@@ -217,6 +225,21 @@ func TestACallThatHasUsedMostOfItsTimeIsNotSent(t *testing.T) {
 	})
 }
 
+func TestACallBehindALongBacklogIsRefusedAtOnce(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) { n.welcome.FramesInFlightMax = 2 })
+		client := cluster.connect(1)
+		startPut(t.Context(), client, "a")
+		for range freeBacklog {
+			go client.Get(t.Context(), "a")
+		}
+		synctest.Wait()
+		startPut(t.Context(), client, "a") // It finds the congestion, which is measured from now on.
+		time.Sleep(time.Second)
+		startPut(t.Context(), client, "a").fails(t, pb.Reason_REASON_BUSY, Refused)
+	})
+}
+
 func TestAWrongClockIsCorrectedUnlessTheWriteIsInDoubt(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		const laterMs = 9 * testStampMs
@@ -282,6 +305,37 @@ func TestACallThatSilencesEachNodeGetsMoreTime(t *testing.T) {
 		time.Sleep(3 * pongWait)
 		third.succeed()
 		get.succeeds(t)
+	})
+}
+
+func TestAFarNodeGetsTimeToReadALargeFrame(t *testing.T) {
+	const roundTrip = 600 * time.Millisecond
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) { n.roundTrip = roundTrip })
+		client := cluster.connect(1)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		put := start(func() (uint64, error) { return client.Put(ctx, "a", make([]byte, 1<<20)) })
+		large := cluster.next()
+		cluster.change(frozen, 1) // The ping waits behind the frame.
+		time.Sleep(8 * roundTrip)
+		equal(t, "the number of retries", len(cluster.arrived()), 0)
+		large.succeed()
+		put.succeeds(t)
+
+		startPut(ctx, client, "a")
+		cluster.next()
+		time.Sleep(5 * roundTrip)
+		equal(t, "the number of retries of a small frame", len(cluster.arrived()), 1)
+	})
+}
+
+func TestACallThatRunsOutOfTimeSaysWhyItWasRetried(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		get := startGet(t.Context(), cluster.connect(1), "a", Linearizable)
+		cluster.next().breakOff()
+		failure := get.fails(t, pb.Reason_REASON_DEADLINE, Refused)
+		equal(t, "naming the cause in "+failure.Message, strings.Contains(failure.Message, "the connection broke"), true)
 	})
 }
 
