@@ -21,7 +21,8 @@ export function invalid(field: string, problem: string): never {
 
 function wrong(name: string, expected: string, value: unknown): never {
   const isShown = value == null || typeof value === "number" || typeof value === "bigint"; // text may be a secret
-  return invalid(name, `must be ${expected}, not ${isShown ? value : `this ${typeof value}`}`);
+  const kind = Array.isArray(value) ? "array" : typeof value;
+  return invalid(name, `must be ${expected}, not ${isShown ? value : `this ${kind}`}`);
 }
 
 function isRecord(value: unknown): value is Record<string, unknown> {

@@ -2,8 +2,6 @@
 // connection, with its TLS, API token and namespace. No call is retried.
 import type { IncomingHttpHeaders } from "node:http2";
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setTimeout } from "node:timers";
-import { setTimeout as sleep } from "node:timers/promises";
 import {
   type CallCredentials,
   type ChannelInterface,
@@ -17,6 +15,7 @@ import type { Cluster } from "./cluster";
 import { CLOSED, toError } from "./errors";
 import type { Exchange, Status } from "./network/exchange";
 import type { Link } from "./network/link";
+import { clearTimeout, setTimeout } from "./timers";
 import { withNamespace } from "./wire/stub-namespace";
 
 type GrpcCall = ReturnType<ChannelInterface["createCall"]>;
@@ -39,7 +38,7 @@ export async function waitForLink(cluster: Cluster, isWanted = () => true): Prom
       const failure = cluster.isClosed ? CLOSED : nodes.rejectionSince(began);
       if (failure) throw toError(failure, "REFUSED");
       if (now - began >= settings.timeoutMs || !isWanted()) throw toError(nodes.unreachable());
-      await sleep(POLL_MS);
+      await new Promise((resolve) => setTimeout(resolve, POLL_MS));
     }
   } finally {
     release();

@@ -8,8 +8,6 @@ import { type HoldfastError, unprefixed } from "./errors";
 import type { WatchPrefixResponse__Output } from "./generated/holdfast/v1/WatchPrefixResponse";
 import * as keys from "./operations/keys";
 import { deletePage, scanPage } from "./operations/ranges";
-import { mayPass } from "./pipeline/attempts";
-import type { Operation } from "./pipeline/call";
 import { readSettings } from "./settings";
 import type * as t from "./types";
 import { type Subject, Watch } from "./watching";
@@ -17,9 +15,6 @@ import type { Result } from "./wire/frames";
 import { decode, encode, toToken } from "./wire/messages";
 import { type Binary, NO_BYTES, toBuffer } from "./wire/protobuf";
 
-/** A call on many keys has at most so much under way. */
-const WINDOW_KEYS = 1000;
-const WINDOW_BYTES = 2 ** 21;
 const LOST_PAGES_MAX = 10;
 /** A node responds every 5 s. */
 const WATCH_SILENCE_MS = 7000;
@@ -33,12 +28,6 @@ const WATCH_OPTIONS = { snapshot: check.flag, ...check.CALL };
 
 function toItem(key: Binary, { value, revision, ttlMs }: Result): t.Item | undefined {
   return revision ? { key: toBuffer(key), value: value ?? NO_BYTES, revision, ttlMs: ttlMs || undefined } : undefined;
-}
-
-/** A call of several requests is not REFUSED once one of them may have had an effect. */
-function partly(error: HoldfastError, hadEffect: boolean): HoldfastError {
-  if (hadEffect) error.outcome = "UNKNOWN";
-  return error;
 }
 
 /** Returns at once: each call waits for a node within its own timeout. One client serves a whole process. */
@@ -124,24 +113,10 @@ export class Holdfast {
   /** Reads any number of keys, but not at one moment. Fails if one of them cannot be read. */
   async getMany(names: readonly t.Bytes[], ...options: [t.ReadOptions?]): Promise<(t.Item | undefined)[]> {
     const read = check.last(options, check.READ);
-    const open = check.list(names, "keys").map((key, at) => ({ key: check.key(key), at }));
-    const items = new Array<t.Item | undefined>(open.length).fill(undefined);
-    while (open.length) {
-      const rows = open.splice(0, WINDOW_KEYS);
-      const outcomes = await this.#submitAll(
-        rows.map(({ key }) => keys.get(key, read)),
-        read,
-      );
-      // Large values may need more than one timeout. This ends, because a window without a success is a failure.
-      const hasProgress = outcomes.some(({ status }) => status === "fulfilled");
-      for (const [at, outcome] of outcomes.entries()) {
-        const row = rows[at];
-        if (outcome.status === "fulfilled") items[row.at] = toItem(row.key, outcome.value);
-        else if (hasProgress && mayPass(outcome.reason.reason)) open.push(row);
-        else throw outcome.reason;
-      }
-    }
-    return items;
+    const checked = check.list(names, "keys").map((key) => check.key(key));
+    const gets = checked.map((key) => keys.get(key, read));
+    const results = await this.#cluster.batches.run(gets, read);
+    return results.map((result, at) => toItem(checked[at], result));
   }
 
   /** Writes any number of keys, but not atomically. If only some are stored, the outcome is UNKNOWN. */
@@ -152,18 +127,7 @@ export class Holdfast {
       if (check.list(pair, "entry").length !== 2) check.invalid("entry", "must be [key, value]");
       return keys.put(check.key(pair[0]), check.bytes(pair[1], "value"), call);
     });
-    for (let start = 0, end = 0; start < puts.length; start = end) {
-      for (let size = 0; end < puts.length && end - start < WINDOW_KEYS && size < WINDOW_BYTES; end++) {
-        size += puts[end].framed?.sizeBytes ?? 0;
-      }
-      const outcomes = await this.#submitAll(puts.slice(start, end), call);
-      const failedAt = outcomes.findIndex(({ status }) => status === "rejected");
-      if (failedAt < 0) continue;
-      const error: HoldfastError = (outcomes[failedAt] as PromiseRejectedResult).reason;
-      error.message = error.message.replace(": ", `: entry ${start + failedAt}: `);
-      const areAllRefused = outcomes.every((each) => each.status === "rejected" && each.reason.outcome === "REFUSED");
-      throw partly(error, start > 0 || !areAllRefused);
-    }
+    return this.#cluster.batches.run(puts, call).then(() => {}); // `await` would hold the bytes of a refused batch
   }
 
   /** Yields the keys with a prefix. Each page is consistent, but the whole is no snapshot. */
@@ -199,7 +163,8 @@ export class Holdfast {
         const error = caught as HoldfastError;
         // The shards of the page have changed between two attempts, so it is deleted again as a new write.
         const isLost = error.reason === "SEQUENCE_REUSED" && lostPages++ < LOST_PAGES_MAX;
-        if (!isLost) throw partly(error, deleted.count > 0 || !deleted.isExact);
+        if (deleted.count > 0 || !deleted.isExact) error.outcome = "UNKNOWN";
+        if (!isLost) throw error;
         deleted.isExact = false;
       }
     }
@@ -253,10 +218,6 @@ export class Holdfast {
   /** Ends watches, retries and the calls that were not sent yet. An idle client does not keep the process alive anyway. */
   close(): void {
     this.#cluster.close();
-  }
-
-  #submitAll(operations: Operation<Result>[], call: t.CallOptions): Promise<PromiseSettledResult<Result>[]> {
-    return Promise.allSettled(operations.map((operation) => this.#cluster.submit(operation, call)));
   }
 
   #watchSubject(prefix: Binary, exact: boolean, orSnapshot: boolean): Subject<WatchPrefixResponse__Output> {

@@ -1,6 +1,7 @@
 // Connects the parts of a client, and drives them while it has work.
 import { performance } from "node:perf_hooks";
 import { Nodes } from "./network/nodes";
+import { Batches } from "./pipeline/batches";
 import type { Operation } from "./pipeline/call";
 import { Pipeline } from "./pipeline/pipeline";
 import { Router } from "./pipeline/router";
@@ -16,6 +17,7 @@ const SLOW_TICK_MS = 100;
 export class Cluster {
   readonly session: Session;
   readonly nodes: Nodes;
+  readonly batches = new Batches(async (operation, options) => this.start(operation, options));
   isClosed = false;
   private readonly router: Router;
   private readonly pipeline: Pipeline;
@@ -47,9 +49,8 @@ export class Cluster {
   }
 
   submit<Value>(operation: Operation<Value>, options: CallOptions): Promise<Value> {
-    const result = this.pipeline.submit(operation, options);
-    if (this.pipeline.openCalls) this.wake(TICK_MS);
-    return result;
+    this.batches.makeWayFor(operation);
+    return this.start(operation, options);
   }
 
   /** Keeps the links up, and the process alive, until the function that it returns is called. */
@@ -71,6 +72,12 @@ export class Cluster {
 
   private get isIdle(): boolean {
     return !this.pipeline.openCalls && !this.holders.size;
+  }
+
+  private start<Value>(operation: Operation<Value>, options: CallOptions): Promise<Value> {
+    const result = this.pipeline.submit(operation, options);
+    if (this.pipeline.openCalls) this.wake(TICK_MS);
+    return result;
   }
 
   private wake(intervalMs: number): void {

@@ -15,7 +15,7 @@ export class HoldfastError extends Error {
   field = "";
   /** With BUSY: how long the node asks to wait. 0: it names no time. */
   retryAfterMs = 0;
-  /** With CONDITION_FAILED: the key's revision, 0n if it does not exist. */
+  /** With CONDITION_FAILED: the key's revision, or after `ifVersion` the version. 0n if it does not exist. */
   revision?: bigint;
 
   constructor(

@@ -1,6 +1,6 @@
 // The one timer of a client. It runs while the client has work, and is the only thing that keeps the process alive.
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setImmediate, setTimeout } from "node:timers";
+import { clearTimeout, setImmediate, setTimeout } from "./timers";
 
 /** If a tick is later than this, the event loop was blocked or the process paused, and the time does not count. */
 const LATENESS_MS_MAX = 40;

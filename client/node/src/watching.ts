@@ -1,11 +1,11 @@
 // Follows a server stream through outages: when its call ends or its node is given up, another node resumes it.
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setTimeout } from "node:timers";
 import type { Cluster } from "./cluster";
 import { CLOSED, type Failure, refusal, toError } from "./errors";
 import type { Exchange } from "./network/exchange";
 import type { Link } from "./network/link";
 import { backoffMs, mayPass } from "./pipeline/attempts";
+import { clearTimeout, setImmediate, setTimeout } from "./timers";
 import type { CallOptions } from "./types";
 
 const FIRST_RESPONSE_MS = 2000;
@@ -135,7 +135,8 @@ export class Watch<Response> {
   private sleep(ms: number): Promise<void> {
     const limitMs = Math.min(ms, this.deadline - performance.now());
     return new Promise((resolve) => {
-      const timer = limitMs === Infinity ? undefined : setTimeout(resolve, Math.max(0, limitMs));
+      // Sockets are read between timers and immediates, so a response counts even if the event loop was blocked.
+      const timer = limitMs === Infinity ? undefined : setTimeout(() => setImmediate(resolve), Math.max(0, limitMs));
       this.wake = () => {
         clearTimeout(timer);
         resolve();

@@ -49,4 +49,7 @@ for (const call of [
   test(`${call} is refused`, () => assert.rejects(async () => call(), { reason: "INVALID", outcome: "REFUSED" }));
 }
 
+test("an array in place of an object is called an array", () =>
+  assert.rejects(client.devices.update("d", []), { message: /not this array/ }));
+
 test("right arguments pass", () => assert.rejects(client.put("k", "v", { ttlMs: 60_000 }), { reason: "STOPPED" }));

@@ -35,14 +35,15 @@ test("a delete names the document that it has read, and counts a lost attempt", 
 test("a watch leaves a frozen node, and resumes at its point without a repeated event", async (context) => {
   const { client, node } = await start(context);
   const events = client.devices.watch("d");
-  const first = events.next();
-  (await node.calls.take()).call.write({ full: true, patch: '{"n":1}', point: "p1" });
-  assert.deepEqual((await first).value, { kind: "FULL", patch: { n: 1 }, point: "p1", exists: true });
+  const responses = {
+    "": [{ full: true, patch: '{"n":1}', point: "p1" }],
+    p1: [{ point: "p1" }, { patch: '{"n":null}', point: "p2" }],
+  };
+  node.calls.serve(({ request, call }) => {
+    for (const response of responses[request.since]) call.write(response);
+  });
+  assert.deepEqual((await events.next()).value, { kind: "FULL", patch: { n: 1 }, point: "p1", exists: true });
   const second = events.next();
-  node.streams[0].removeAllListeners("data"); // it answers no ping
-  const { request, call } = await node.calls.take();
-  assert.equal(request.since, "p1");
-  call.write({ point: "p1" });
-  call.write({ patch: '{"n":null}', point: "p2" });
+  for (const stream of node.streams) stream.removeAllListeners("data"); // it answers no ping
   assert.deepEqual((await second).value, { kind: "PATCH", patch: { n: null }, point: "p2", exists: true });
 });

@@ -25,6 +25,11 @@ class Inbox extends EventEmitter {
     while (!this.items.length) await once(this, "item");
     return this.items.shift();
   }
+
+  /** For a test in which a pause of the machine could make the client ask again. */
+  async serve(handle) {
+    for (;;) handle(await this.take());
+  }
 }
 
 class FakeNode {

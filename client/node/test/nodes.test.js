@@ -1,10 +1,15 @@
 const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
 const { once } = require("node:events");
+const http2 = require("node:http2");
 const { createServer } = require("node:net");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
 const { connect } = require("..");
+const { Link } = require("../dist/network/link");
+const { Liveness } = require("../dist/network/liveness");
+const { readSettings } = require("../dist/settings");
+const { Watch } = require("../dist/watching");
 const { start } = require("./fake-node");
 
 /** Accepts connections and says nothing, as the kernel of a frozen node does. */
@@ -45,7 +50,7 @@ test("an idle client with an open stream does not keep the process alive", async
   const { node } = await start(context);
   const program = `require("..").connect({ endpoints: "${node.address}", timeoutMs: 60000 }).put("k", "v").then(console.log)`;
   const ended = promisify(execFile)(process.execPath, ["-e", program], { cwd: __dirname, timeout: 60_000 });
-  (await node.frames.take()).answer();
+  node.frames.serve((frame) => frame.answer());
   assert.match((await ended).stdout, /1n/);
 });
 
@@ -58,4 +63,85 @@ test("a blocked event loop is not taken for a dead node", async (context) => {
   frame.answer();
   await Promise.race([call, node.frames.take()]);
   assert.equal(node.streams.length, 1);
+});
+
+test("fake timers do not stop a client", async (context) => {
+  const { node } = await start(context);
+  const program = `
+    const client = require("..").connect({ endpoints: "${node.address}", timeoutMs: 60000 });
+    require("node:test").mock.timers.enable();
+    client.put("k", "v").then(console.log);`;
+  const ended = promisify(execFile)(process.execPath, ["-e", program], { cwd: __dirname, timeout: 60_000 });
+  node.frames.serve((frame) => frame.answer());
+  assert.match((await ended).stdout, /1n/);
+});
+
+const TLS_ALERT = Buffer.from("15030300020246", "hex");
+const HTTP2_SETTINGS = Buffer.from("000000040000000000", "hex");
+
+for (const [tls, answer, message] of [
+  [false, "", /requires TLS/],
+  [false, TLS_ALERT, /requires TLS/],
+  [false, Buffer.concat([TLS_ALERT, TLS_ALERT]), /requires TLS/],
+  [true, "", /without TLS/],
+  [true, HTTP2_SETTINGS, /without TLS/],
+]) {
+  test(`with tls: ${tls}, a refusal of ${answer.length} bytes names the mistake`, async (context) => {
+    const [server, address] = await silent(context);
+    server.on("connection", (socket) => socket.once("data", () => socket.end(answer)));
+    const client = connect({ endpoints: address.replace("https://", ""), tls, timeoutMs: 60_000 });
+    context.after(() => client.close());
+    client.get("k").catch(() => {});
+    await once(server, "connection");
+    await once(server, "connection"); // so the first one has failed
+    await assert.rejects(client.get("k", { timeoutMs: 1 }), { reason: "DEADLINE", message });
+  });
+}
+
+test("a node that is taking a large frame is given up only when it stops", async (context) => {
+  const server = http2.createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const target = { host: "127.0.0.1", ip: "127.0.0.1", port: server.address().port };
+  const listener = { onEnded() {}, isClientIdle: () => false };
+  const link = new Link(target, readSettings([{ tls: false }]), Buffer.alloc(16), new Liveness(), listener);
+  link.state = "ready";
+  link.liveness.connected(1);
+  link.sendFrame(Buffer.alloc(2 ** 22));
+  const [stream] = await once(server, "stream");
+  stream.on("error", () => {});
+  context.after(() => {
+    stream.session?.destroy();
+    server.close();
+  });
+  for (let step = 0; step < 3; step++) {
+    // More than the window and the buffer hold, so the client has heard from the node.
+    for (let taken = 0; taken < 2 ** 19; ) {
+      const chunk = stream.read();
+      if (chunk) taken += chunk.length;
+      else await once(stream, "readable");
+    }
+    link.check(1000);
+    assert.equal(link.state, "ready");
+  }
+  link.check(1000);
+  assert.equal(link.state, "ended");
+});
+
+test("a watch takes the response that has arrived while the event loop was blocked", async () => {
+  const { port1, port2 } = new MessageChannel(); // it is read when sockets are
+  const link = {
+    call(_path, _request, { onMessage }) {
+      port1.once("message", onMessage);
+      setImmediate(() => {
+        port2.postMessage("response");
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2100);
+      });
+      return { pause() {}, resume() {}, cancel: () => port1.close() };
+    },
+  };
+  const nodes = { rejectionSince() {}, pick: () => link, avoid: () => assert.fail("the node was given up") };
+  const subject = { request() {}, decode: (message) => message, standing: () => "started" };
+  const responses = new Watch({ nodes, hold: () => () => {} }, subject, { timeoutMs: 60_000 }).responses();
+  assert.equal((await responses.next()).value, "response");
+  await responses.return();
 });

@@ -119,7 +119,11 @@ test("a call that has waited for its key until its deadline is refused", async (
   const { client, node } = await start(context);
   const first = client.put("k", "1");
   const frame = await node.frames.take();
-  await assert.rejects(client.put("k", "2", { timeoutMs: 1 }), { reason: "DEADLINE", outcome: "REFUSED" });
+  await assert.rejects(client.put("k", "2", { timeoutMs: 1 }), {
+    reason: "DEADLINE",
+    outcome: "REFUSED",
+    message: /earlier calls, or the event loop/,
+  });
   frame.answer();
   await first;
 });

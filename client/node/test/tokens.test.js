@@ -55,8 +55,8 @@ for (const [title, watchToken, expected] of [
   test(`a read after an event of a watch is ${title}`, async (context) => {
     const cluster = await start(context);
     const event = cluster.client.watch({ prefix: "a" }).next();
-    const { call } = await cluster.node.calls.take();
-    call.write({ events: [{ kind: "KIND_PUT", key: Buffer.from("a") }], token: watchToken });
+    const events = [{ kind: "KIND_PUT", key: Buffer.from("a") }];
+    cluster.node.calls.serve(({ call }) => call.write({ events, token: watchToken }));
     await event;
     assert.deepEqual(await sessionRead(cluster, "a"), expected);
   });

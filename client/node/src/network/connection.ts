@@ -4,10 +4,10 @@
 // address that drops packets would keep an idle process alive, and a slow transfer would look like silence.
 import { type ClientHttp2Session, connect as connectHttp2, type OutgoingHttpHeaders } from "node:http2";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
-import { clearInterval, setImmediate, setInterval } from "node:timers";
 import { checkServerIdentity, connect as connectTls } from "node:tls";
 import { type Address, formatAddress } from "../endpoints";
 import type { Settings } from "../settings";
+import { clearInterval, setImmediate, setInterval } from "../timers";
 import { type Carrier, Code, Exchange, type ExchangeListener } from "./exchange";
 
 const KEEPALIVE_MS = 5000;
@@ -19,6 +19,14 @@ const CONNECTION_WINDOW_BYTES = 16 * 2 ** 20;
 /** In megabytes. Node.js resets streams beyond it, and the client limits what it sends by itself. */
 const SESSION_MEMORY_MAX = 2 ** 20;
 const GRPC_TIMEOUT_MAX = 99_999_999;
+/** The other side has closed the connection, or has answered in another protocol. */
+const SIGNS_OF_REFUSAL = new Set([
+  "ECONNRESET",
+  "EPIPE",
+  "ERR_HTTP2_ERROR",
+  "ERR_SSL_WRONG_VERSION_NUMBER",
+  "ERR_SSL_PACKET_LENGTH_TOO_LONG",
+]);
 
 /** An endpoint, and one of the IP addresses of its host. */
 export interface Target extends Address {
@@ -40,9 +48,10 @@ export class Connection implements Carrier {
   private readonly authority: string;
   private readonly exchanges = new Set<Exchange>();
   private timer: NodeJS.Timeout;
+  private isSecured = false;
   private hasSettings = false;
   private isClosing = false;
-  private bytesRead = 0;
+  private bytesReadAtKeepAlive = 0;
   private silentIntervals = 0;
 
   constructor(
@@ -56,7 +65,7 @@ export class Connection implements Carrier {
     this.socket.on("error", (error) => this.destroy(this.explain(error)));
     this.socket.on("close", () => this.destroy(this.explain()));
     this.socket.on("connect", () => this.onConnect());
-    this.socket.on("secureConnect", () => listener.onProgress());
+    this.socket.on("secureConnect", () => this.onSecured());
     this.session = connectHttp2(settings.tls ? "https://holdfast" : "http://holdfast", {
       createConnection: () => this.socket,
       settings: { initialWindowSize: STREAM_WINDOW_BYTES, enablePush: false },
@@ -72,6 +81,10 @@ export class Connection implements Carrier {
 
   get isOpen(): boolean {
     return !this.session.closed && !this.session.destroyed && this.problem === undefined;
+  }
+
+  get bytesRead(): number {
+    return this.socket.bytesRead;
   }
 
   /** Starts a call. The connection must be open. */
@@ -106,10 +119,28 @@ export class Connection implements Carrier {
     if (this.isClosing) this.close();
   }
 
+  /** A node need not say why it refuses a connection, so this names the likely mistake. */
+  explain(error?: NodeJS.ErrnoException): string {
+    const isRefused = !this.hasSettings && (!error || SIGNS_OF_REFUSAL.has(error.code ?? ""));
+    if (!isRefused) return error?.message ?? "the connection is closed";
+    if (!this.settings.tls) {
+      return "it has refused plaintext, as a node that requires TLS does: set `tls` or HOLDFAST_TLS_CA";
+    }
+    if (!this.isSecured) {
+      return "it has refused TLS, as a node without TLS does: remove `tls`, https:// and HOLDFAST_TLS_*";
+    }
+    return "it has refused the client after the TLS handshake: check the port, and `tls.cert` or HOLDFAST_TLS_CERT";
+  }
+
   private onConnect(): void {
     clearInterval(this.timer);
     if (this.problem !== undefined) return;
     this.timer = setInterval(() => this.keepAlive(), KEEPALIVE_MS).unref();
+    this.listener.onProgress();
+  }
+
+  private onSecured(): void {
+    this.isSecured = true;
     this.listener.onProgress();
   }
 
@@ -120,22 +151,11 @@ export class Connection implements Carrier {
 
   /** Keeps firewalls from dropping an idle connection, and ends the calls of stubs if the node is gone. */
   private keepAlive(): void {
-    this.silentIntervals = this.socket.bytesRead === this.bytesRead ? this.silentIntervals + 1 : 0;
-    this.bytesRead = this.socket.bytesRead;
+    this.silentIntervals = this.bytesRead === this.bytesReadAtKeepAlive ? this.silentIntervals + 1 : 0;
+    this.bytesReadAtKeepAlive = this.bytesRead;
     if (!this.hasSettings) return; // the handshake has a timeout of its own
     if (this.silentIntervals >= SILENT_INTERVALS_MAX) this.destroy("the node does not answer");
     else if (this.silentIntervals === 1 && !this.session.destroyed) this.session.ping(() => {});
-  }
-
-  private explain(error?: NodeJS.ErrnoException): string {
-    if (error?.code === "ERR_SSL_WRONG_VERSION_NUMBER" || error?.code === "ERR_SSL_PACKET_LENGTH_TOO_LONG") {
-      return "it does not use TLS, but this client does: remove the option `tls`, https:// and HOLDFAST_TLS_*";
-    }
-    const isCutOff = !error || error.code === "ECONNRESET" || error.code === "EPIPE";
-    if (isCutOff && !this.hasSettings && !this.settings.tls) {
-      return "it has closed the connection at once, as a node that requires TLS does: set `tls` or HOLDFAST_TLS_CA";
-    }
-    return error?.message ?? "the connection is closed";
   }
 
   private destroy(problem: string): void {

@@ -1,6 +1,7 @@
 // One gRPC call on an HTTP/2 stream: messages with a length prefix in both directions, and a status at the end.
 import { type ClientHttp2Stream, constants, type IncomingHttpHeaders } from "node:http2";
 import { type Failure, noAnswer } from "../errors";
+import { setImmediate } from "../timers";
 import { decodeFailure } from "../wire/messages";
 
 export const Code = { OK: 0, CANCELLED: 1, DEADLINE_EXCEEDED: 4, RESOURCE_EXHAUSTED: 8, UNAVAILABLE: 14 } as const;
@@ -23,6 +24,7 @@ export interface ExchangeListener {
 export interface Carrier {
   /** Why the connection has ended, if it has. */
   readonly problem: string | undefined;
+  explain(error: Error): string;
   onData(): void;
   onExchangeEnd(exchange: Exchange): void;
 }
@@ -72,11 +74,16 @@ export class Exchange {
     });
     stream.on("data", (chunk: Buffer) => this.onData(chunk));
     stream.on("error", (error) => {
-      this.problem = error.message;
+      this.problem = carrier.explain(error);
     });
     // If the stream has broken, its error follows this event.
     stream.on("end", () => (this.status ? this.onClose() : setImmediate(() => this.onClose())));
     stream.on("close", () => this.onClose());
+  }
+
+  /** Whether messages wait, as they do until the node's flow control admits them. */
+  get isSending(): boolean {
+    return this.stream.writableLength > 0;
   }
 
   send(message: Buffer, onWritten?: () => void): void {

@@ -47,6 +47,7 @@ export class Link {
   private unanswered = 0;
   private stubCalls = 0;
   private hasUnheardCall = false;
+  private bytesReadAtCheck = 0;
   /** When the oldest unanswered ping was sent. */
   private askedAt: number | undefined;
   private failure: Failure | undefined;
@@ -138,6 +139,10 @@ export class Link {
   check(elapsedMs: number): void {
     const isConnecting = this.state === "connecting";
     const { liveness } = this;
+    const { bytesRead } = this.connection;
+    // A ping waits behind a large frame. Meanwhile the node's flow control shows that it is alive.
+    if (bytesRead > this.bytesReadAtCheck && this.stream.isSending) liveness.heard();
+    this.bytesReadAtCheck = bytesRead;
     const verdict = isConnecting ? liveness.checkHandshake(elapsedMs) : liveness.check(elapsedMs, this.pingAfterMs());
     if (verdict === "ping") {
       this.askedAt ??= performance.now();

@@ -40,6 +40,10 @@ abstract class DeviceOperation {
   constructor(protected readonly device: string) {
     this.key = check.key(device, "device");
   }
+
+  get sizeBytes(): number {
+    return this.key.length;
+  }
 }
 
 export class GetDevice extends DeviceOperation implements Operation<DeviceDocument__Output | null> {
@@ -83,6 +87,11 @@ export class UpdateDevice extends DeviceOperation implements Operation<DevicesUp
     private readonly conditions: Conditions,
   ) {
     super(device);
+  }
+
+  override get sizeBytes(): number {
+    const { desired = "", reported = "", labels = "" } = this.patches;
+    return this.key.length + desired.length + reported.length + labels.length;
   }
 
   request({ namespace, waitedMs }: Attempt): Buffer {

@@ -19,6 +19,7 @@ export function scanPage(
 ): Operation<Pick<ScanPage__Output, "items" | "next">> {
   return {
     ...ANY_SHARDS,
+    sizeBytes: prefix.length,
     isRead: true,
     isWrite: false,
     hasRequestId: false,
@@ -40,6 +41,7 @@ export function scanPage(
 export function deletePage(prefix: Buffer, start: Buffer): Operation<DeleteResponse__Output> {
   return {
     ...ANY_SHARDS,
+    sizeBytes: prefix.length,
     isRead: false,
     isWrite: true,
     hasRequestId: true,

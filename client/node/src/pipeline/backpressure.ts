@@ -1,4 +1,13 @@
-// Refuses a call at once if it would only wait until its deadline.
+// Refuses a call at once if it would only wait until its deadline, or take too much memory.
+import { getHeapStatistics } from "node:v8";
+import { type Failure, type HoldfastError, refusal, toError } from "../errors";
+
+/** Buffers are outside the heap, but its limit follows the machine's memory, and `--max-old-space-size` sets it. */
+export const WAITING_BYTES_MAX = getHeapStatistics().heap_size_limit / 4;
+export const QUEUE_FULL = refusal(
+  "BUSY",
+  `the calls that wait may hold only ${Math.round(WAITING_BYTES_MAX / 2 ** 20)} MiB: await some before you make more`,
+);
 
 const ALWAYS_ADMITTED = 4096;
 const WAITING_MAX = 250_000;
@@ -7,6 +16,15 @@ const BACKLOG_MIN = 1024;
 const SAMPLE_MS = 100;
 const SAMPLE_WEIGHT = 0.2;
 const FORGET_AFTER_MS = 1000;
+
+/** Without a stack trace, which would cost an overloaded process more than the call that it refuses. */
+export function overloadError(failure: Failure): HoldfastError {
+  const { stackTraceLimit } = Error;
+  Reflect.set(Error, "stackTraceLimit", 0);
+  const error = toError(failure);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  return error;
+}
 
 export class Backpressure {
   /** Answers in a millisecond. Undefined: there has been no backlog lately. */

@@ -43,6 +43,8 @@ export interface Operation<Value = unknown> {
   readonly key: Binary | undefined;
   /** The keys at which it takes its turn, each once. */
   readonly orderedKeys: readonly Binary[];
+  /** About what it adds to a frame, or has as a request. */
+  readonly sizeBytes: number;
   /** Undefined: it travels only as a unary call. Otherwise its value is a Result. */
   readonly framed: Framed | undefined;
   /** Of the method for its next unary request. */
@@ -64,8 +66,6 @@ export interface Framed {
    * key. A shard records no failure, so after a lost answer its retry could succeed behind later writes.
    */
   readonly runKind: RunKind | undefined;
-  /** About what it adds to a frame. */
-  readonly sizeBytes: number;
   body(level: Level): Buffer;
 }
 
@@ -124,7 +124,7 @@ export class Run {
 
   get sizeBytes(): number {
     let sum = 0;
-    for (const { operation } of this.calls) sum += operation.framed?.sizeBytes ?? 0;
+    for (const { operation } of this.calls) sum += operation.sizeBytes;
     return sum;
   }
 }

@@ -86,7 +86,7 @@ export class KeyOrder {
     const calls: Call[] = [];
     let sizeBytes = 0;
     for (let call = this.next(queue); call && runKindOf(call) === runKind; call = this.next(queue)) {
-      sizeBytes += call.operation.framed?.sizeBytes ?? 0;
+      sizeBytes += call.operation.sizeBytes;
       if (calls.length === FRAME_OPERATIONS_MAX || (calls.length && sizeBytes > FRAME_BYTES_MAX)) break;
       this.giveTurn(queue, call);
       calls.push(call);

@@ -3,6 +3,7 @@ import type { Call } from "./call";
 
 export class OpenCalls {
   size = 0;
+  sizeBytes = 0;
   /** Calls with the same timeout expire in the order in which they were made. */
   private readonly byTimeout = new Map<number, Set<Call>>();
   private readonly bySignal = new Map<AbortSignal, Set<Call>>();
@@ -14,6 +15,7 @@ export class OpenCalls {
 
   add(call: Call): void {
     this.size++;
+    this.sizeBytes += call.operation.sizeBytes;
     addTo(this.byTimeout, call.timeoutMs, call);
     if (!call.signal) return;
     if (!this.bySignal.has(call.signal)) call.signal.addEventListener("abort", this.onAbortEvent);
@@ -22,6 +24,7 @@ export class OpenCalls {
 
   delete(call: Call): void {
     this.size--;
+    this.sizeBytes -= call.operation.sizeBytes;
     this.byTimeout.get(call.timeoutMs)?.delete(call);
     if (!call.signal) return;
     const sharing = this.bySignal.get(call.signal);

@@ -6,16 +6,16 @@
 // - Every call ends once: by its result, its deadline, its signal or `close`. Queues drop ended calls when they meet them.
 // - A run is in one place at a time, and is routed again only when all its attempts have ended.
 import { performance } from "node:perf_hooks";
-import { setImmediate, setTimeout } from "node:timers";
 import { CLOSED, type Failure, type HoldfastError, noAnswer, refusal, toError } from "../errors";
 import type { Link } from "../network/link";
 import type { Nodes } from "../network/nodes";
 import { decodeTime, timeRequest } from "../operations/keys";
 import type { Session } from "../session/session";
+import { setImmediate, setTimeout } from "../timers";
 import type { CallOptions } from "../types";
 import type { Answers } from "../wire/frames";
 import { mayPass } from "./attempts";
-import { Backpressure } from "./backpressure";
+import { Backpressure, overloadError, QUEUE_FULL, WAITING_BYTES_MAX } from "./backpressure";
 import { type Attempt, Call, type Operation, type Reply, type Run } from "./call";
 import { Fifo } from "./fifo";
 import { KeyOrder } from "./key-order";
@@ -33,7 +33,10 @@ const OVERLOADED = refusal(
   "BUSY",
   "more calls wait than the cluster can serve in time: make fewer, or raise timeoutMs",
 );
-const WAITED_TOO_LONG = refusal("DEADLINE", "the call has waited too long for earlier ones: make fewer calls at once");
+const WAITED_TOO_LONG = refusal(
+  "DEADLINE",
+  "the call was not sent in time: it has waited for earlier calls, or the event loop was blocked",
+);
 const REFUTED = refusal("BAD_TOKEN", "importToken got a token of another cluster, which is now dropped");
 const CREATED_AGAIN = noAnswer("STOPPED", "the cluster was created again, and does not know this write");
 
@@ -63,12 +66,14 @@ export class Pipeline {
 
   // ---- calls in ----
 
+  /** Refuses by throwing. A caller that awaited a rejection would hold its bytes until the end of a loop of calls. */
   submit<Value>(operation: Operation<Value>, options: CallOptions): Promise<Value> {
     const { timeoutMs = this.defaultTimeoutMs, signal } = options;
     const now = performance.now();
-    if (signal?.aborted) return Promise.reject(withCause(toError(CANCELLED), signal));
-    if (this.isClosed) return Promise.reject(toError(CLOSED));
-    if (!this.backpressure.admits(this.open.size, timeoutMs, now)) return Promise.reject(overloadError());
+    if (signal?.aborted) throw withCause(toError(CANCELLED), signal);
+    if (this.isClosed) throw toError(CLOSED);
+    if (!this.backpressure.admits(this.open.size, timeoutMs, now)) throw overloadError(OVERLOADED);
+    if (this.open.sizeBytes + operation.sizeBytes > WAITING_BYTES_MAX) throw overloadError(QUEUE_FULL);
     return new Promise((resolve, reject) => {
       const call = new Call(operation, now, timeoutMs, signal, resolve, reject);
       this.open.add(call);
@@ -453,14 +458,5 @@ function hasWrongTime({ reason, field }: Failure): boolean {
 
 function withCause(error: HoldfastError, signal: AbortSignal | undefined): HoldfastError {
   if (signal?.aborted) error.cause = signal.reason;
-  return error;
-}
-
-/** Without a stack trace, which would cost an overloaded process more than the call that it refuses. */
-function overloadError(): HoldfastError {
-  const { stackTraceLimit } = Error;
-  Reflect.set(Error, "stackTraceLimit", 0);
-  const error = toError(OVERLOADED);
-  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   return error;
 }
