@@ -281,6 +281,20 @@ async def test_a_write_that_has_failed_unseen_is_not_applied_after_a_later_one(c
         assert (failed.HasField("error"), later.HasField("error"), read.value) == (True, False, expected)
 
 
+@with_cluster(1)
+async def test_writes_that_a_retry_has_applied_out_of_order_do_not_both_succeed(cluster):
+    """The first overflows, and the second makes room for it."""
+    stream = Bare(cluster, 1)
+    await stream.ask(put(b"k", b"%d" % (2**63 - 1)))
+
+    with losing_first_answers():
+        results = await stream.ask(increment(b"k"), {"key": b"k", "increment": {"by": -1}})
+
+    (failed,) = [result.error for result in results if result.HasField("error")]
+    assert failed.outcome == Outcome.UNKNOWN
+    assert "another order" in failed.message
+
+
 @with_cluster(splits=["m"])
 async def test_the_answers_to_a_range_have_the_tokens_of_all_its_shards(cluster):
     call = cluster.stubs(1).cache.Stream()

@@ -421,6 +421,8 @@ class Gateway:
                 self._failed(request, batch, wire.failure(result.error, result.revision))
             elif is_large and (refusal := self._hold(request, batch, result.ByteSize())):
                 self._failed(request, batch, refusal)
+            elif run is not None and not run.accept_success(request, result.revision):
+                self._end_out_of_order(request)
             else:
                 if request.piece is not None and request.tenant.rates.bytes is not None:
                     request.tenant.rates.charge_answer(returned_bytes((result,)), self._context.now())
@@ -505,6 +507,13 @@ class Gateway:
         except HoldfastError as problem:
             self._attempts_of(request).note(problem.with_traceback(None))
             self._give_up(request)
+
+    def _end_out_of_order(self, request: Request) -> None:
+        self.cancel(request)
+        message = (
+            "after a lost answer, the writes of this key have taken effect in another order: read the key"
+        )
+        request.done(error(Reason.BUSY, message, outcome=Outcome.UNKNOWN))
 
     def _expire(self, request: Request) -> None:
         batch, call = request.batch, request.call

@@ -11,7 +11,8 @@ Invariants:
 
 A shard keeps no record of a failure. If the answer to a batch is lost, its retry could therefore apply a
 write that had failed, after a later one that had succeeded. So a run must have only writes that succeed or
-fail together: rpc/cache/key_order.py chooses them.
+fail together: rpc/cache/key_order.py chooses them. Even those can fail alone, for example in a full namespace.
+The revisions then show the wrong order, and one of the two writes ends as unknown.
 """
 
 from __future__ import annotations
@@ -49,8 +50,8 @@ class WriteRun(Generic[W, B]):
     """
 
     __slots__ = (
-        "_decided", "_doubted", "_due", "_in_doubt", "_numbers", "_positions", "_sent", "_waiting", "batch",
-        "refusal",
+        "_decided", "_doubted", "_due", "_in_doubt", "_numbers", "_positions", "_revisions", "_sent", "_waiting",
+        "batch", "refusal",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -63,6 +64,7 @@ class WriteRun(Generic[W, B]):
         self._sent: set[W] = set()
         self._decided = -1  # the latest position that has a success or a verdict
         self._in_doubt: set[W] = set()
+        self._revisions: dict[int, int] = {}  # by position, of successes that were in doubt together
         self._doubted = -1  # the latest position that has had an unknown outcome
 
     def add(self, write: W) -> None:
@@ -105,6 +107,16 @@ class WriteRun(Generic[W, B]):
         """The write has succeeded, or has got one of the VERDICTS."""
         self._decided = max(self._decided, self._positions[write])
 
+    def accept_success(self, write: W, revision: int) -> bool:
+        """Whether the write's revision agrees with its position. If so, it is recorded."""
+        if write not in self._in_doubt:
+            return True
+        position = self._positions[write]
+        if any((other < position) != (its < revision) for other, its in self._revisions.items()):
+            return False
+        self._revisions[position] = revision
+        return True
+
     def mark_failed(self, write: W, failure: HoldfastError) -> None:
         """Its attempt has failed. It waits again, and is not due yet."""
         if failure.outcome is not Outcome.REFUSED:
@@ -121,6 +133,8 @@ class WriteRun(Generic[W, B]):
         del self._positions[write]
         self._due.discard(write)
         self._in_doubt.discard(write)
+        if not self._in_doubt:
+            self._revisions.clear()
         self._leave_batch(write)
 
     def _leave_batch(self, write: W) -> None:

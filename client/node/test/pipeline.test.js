@@ -92,6 +92,24 @@ test("a write that a later one has overtaken fails instead of being retried", as
   await Promise.all([overtaken, ...others]);
 });
 
+test("writes that a retry has applied out of order do not both succeed", async (context) => {
+  const { client, node } = await start(context);
+  const first = client.put("k", "1");
+  const second = assert.rejects(client.put("k", "2"), { outcome: "UNKNOWN", message: /another order/ });
+  (await node.frames.take()).lose();
+  (await node.frames.take()).answer([{ revision: 8 }, { revision: 7 }]);
+  await Promise.all([first, second]);
+});
+
+test("a write that a forwarding node has left in doubt gets no new time", async (context) => {
+  const { client, node } = await start(context);
+  const call = assert.rejects(client.increment("k"), { reason: "TOO_LATE", outcome: "UNKNOWN" });
+  (await node.frames.take()).answer([failed("NOT_LEADER")]);
+  const error = { ...failed("TOO_LATE").error, outcome: "OUTCOME_UNKNOWN" };
+  (await node.frames.take()).answer([{ error }], { stampMs: Date.now() + 3_600_000 });
+  await Promise.race([call, node.frames.take().then(() => assert.fail("it was sent again"))]);
+});
+
 test("a refusal after a lost attempt is unknown", async (context) => {
   const { client, node } = await start(context);
   const call = assert.rejects(client.put("k", "v"), { reason: "OUT_OF_SPACE", outcome: "UNKNOWN" });

@@ -79,6 +79,8 @@ export class Call extends Attempts {
   clockCorrections = 0;
   /** An attempt is unanswered. */
   isSent = false;
+  /** Its latest attempt is a unary call. */
+  isUnary = false;
   isDone = false;
   /** It has succeeded or failed its condition, so no earlier write of its key may follow. */
   isDecided = false;
@@ -111,9 +113,22 @@ export class Run {
   group = 0;
   /** Its attempt goes to a node that the map names, which does not forward it. */
   isDirect = false;
+  /** The successes of its writes that were in doubt. */
+  private successes: { sequence: number; revision: bigint }[] | undefined = undefined;
 
   constructor(public calls: Call[]) {
     for (const call of calls) call.run = this;
+  }
+
+  /**
+   * Whether the revision of a write agrees with its place in the run. It does not if the write has failed alone, as in
+   * a full namespace, and that answer was lost: the retry has then applied it behind later ones.
+   */
+  acceptSuccess({ sequence }: Call, revision: bigint): boolean {
+    this.successes ??= [];
+    if (this.successes.some((other) => other.sequence < sequence !== other.revision < revision)) return false;
+    this.successes.push({ sequence, revision });
+    return true;
   }
 
   /** Forgets the calls that have ended. Returns whether any are left. */

@@ -13,7 +13,7 @@ import { decodeTime, timeRequest } from "../operations/keys";
 import type { Session } from "../session/session";
 import { setImmediate, setTimeout } from "../timers";
 import type { CallOptions } from "../types";
-import type { Answers } from "../wire/frames";
+import type { Answers, Result } from "../wire/frames";
 import { mayPass } from "./attempts";
 import { Backpressure, overloadError, QUEUE_FULL, WAITING_BYTES_MAX } from "./backpressure";
 import { type Attempt, Call, type Operation, type Reply, type Run } from "./call";
@@ -38,6 +38,10 @@ const WAITED_TOO_LONG = refusal(
   "the call was not sent in time: it has waited for earlier calls, or the event loop was blocked",
 );
 const REFUTED = refusal("BAD_TOKEN", "importToken got a token of another cluster, which is now dropped");
+const OUT_OF_ORDER = noAnswer(
+  "BUSY",
+  "after a lost answer, the writes of this key have taken effect in another order: read the key",
+);
 const CREATED_AGAIN = noAnswer("STOPPED", "the cluster was created again, and does not know this write");
 
 export class Pipeline {
@@ -192,6 +196,7 @@ export class Pipeline {
       if (run.unanswered === count) break;
       run.unanswered++;
       call.isSent = true;
+      call.isUnary = false;
       beginAttempt(call, this.session, run.group, now);
     }
   }
@@ -218,6 +223,7 @@ export class Pipeline {
     const attempt = unaryAttemptOf(call, this.session, now);
     const timeoutMs = attemptMs(call.answerBy - now, false);
     this.unaryCalls++;
+    call.isUnary = true;
     call.exchange = link.callUnary(operation.path, operation.request(attempt), timeoutMs, (answer) => {
       this.unaryCalls--;
       call.exchange = undefined;
@@ -333,8 +339,9 @@ export class Pipeline {
     const proceed = (stamp: number) => {
       if (call.isDone) return;
       this.session.setClock(group, stamp, performance.now());
-      // A node that forwards makes attempts of its own. They had no effect if the time was over from the start.
-      const wasNeverValid = this.session.groupTime(group, call.firstSentAt) > call.notAfterMs;
+      // The error of a unary call does not tell whether the node's own attempts had an effect. They had none if the
+      // time was over from the start.
+      const wasNeverValid = call.isUnary && this.session.groupTime(group, call.firstSentAt) > call.notAfterMs;
       const hadNoEffect = failure.outcome === "REFUSED" || wasNeverValid;
       if (!stamp || !hadNoEffect || call.clockCorrections++ >= CLOCK_CORRECTIONS_MAX) {
         this.fail(call, failure);
@@ -409,6 +416,11 @@ export class Pipeline {
   private succeed(call: Call, value: unknown): void {
     call.isDecided = true;
     this.backpressure.noteAnswer();
+    const mayBeOutOfOrder = call.isInDoubt && call.operation.framed?.runKind;
+    if (mayBeOutOfOrder && !call.run?.acceptSuccess(call, (value as Result).revision)) {
+      this.abandon(call, OUT_OF_ORDER);
+      return;
+    }
     call.resolve(value as never);
     this.finish(call);
   }
