@@ -64,6 +64,12 @@ final class Addresses {
         return found;
     }
 
+    /** Whether the map has the node at this address, so that no load balancer stands between. */
+    boolean isOwnAddress(int node, InetSocketAddress address) {
+        var target = fromMap.get(node);
+        return target != null && target.addresses.contains(address);
+    }
+
     List<Endpoint> unresolvedEndpoints() {
         return given.stream()
                 .filter(target -> target.addresses.isEmpty())

@@ -76,7 +76,8 @@ public final class AsyncHoldfast<K, V> {
 
     private <T> CompletableFuture<T> start(OperationCall call, Function<Result, T> decode) {
         var future = new CallFuture<>(call, decode);
-        call.onEnd = () -> Threads.CALLBACKS.execute(future::finish);
+        var loader = Thread.currentThread().getContextClassLoader();
+        call.onEnd = () -> Threads.callBack(loader, future::finish);
         if (!pipeline.submit(call)) future.finish();
         return future;
     }

@@ -149,14 +149,14 @@ final class Connection {
         return !window.isEmpty() || !unaryCalls.isEmpty();
     }
 
-    /** @param wasPaused whether this process has not run since the last check */
-    void check(long now, boolean wasPaused) {
+    /** @param excusesSilence as when this process has not run since the last check */
+    void check(long now, boolean excusesSilence) {
         if (window == null) {
             long waitedMs = now - openedAt;
             if (waitedMs > link.connectTimeoutMs()) giveUp("no answer for " + waitedMs + " ms");
             return;
         }
-        if (wasPaused) liveness.excuse(now);
+        if (excusesSilence) liveness.excuse(now);
         direct.dropEnded();
         forwarded.dropEnded();
         var action = liveness.check(now, expectation(now));

@@ -20,6 +20,9 @@ import java.util.StringJoiner;
 final class Nodes implements Connection.Events {
     private static final long TOKEN_CHECK_MS = 1000;
 
+    /** The least age of a connection that is replaced in the hope of another node. */
+    private static final long REBALANCE_MS = 2000;
+
     /** What the connections mean for calls. */
     interface Events {
         /** @param isNewCluster it is the first, or the cluster was created again */
@@ -78,8 +81,8 @@ final class Nodes implements Connection.Events {
      *
      * @param isInUse whether there were calls lately
      */
-    void tick(long now, boolean isInUse, boolean wasPaused) {
-        for (var connection : List.copyOf(open)) connection.check(now, wasPaused);
+    void tick(long now, boolean isInUse, boolean excusesSilence) {
+        for (var connection : List.copyOf(open)) connection.check(now, excusesSilence);
         closing.removeIf(ManagedChannel::isTerminated);
         addresses.refresh(now);
         dialDue(now, isInUse && ready.isEmpty());
@@ -92,6 +95,19 @@ final class Nodes implements Connection.Events {
         connection.isRetired = true;
         release(connection, Failures.refused(Reason.REASON_STOPPED, why));
         events.left(connection);
+    }
+
+    /**
+     * Makes calls prefer other nodes. If the only node lacks a majority, a load balancer may lead to a better one, but
+     * only with a new connection.
+     */
+    void blame(Connection connection, Types.Error failure) {
+        connection.avoid();
+        if (failure.getReason() != Reason.REASON_NO_QUORUM) return;
+        boolean isOnlyNode = ready.stream().allMatch(other -> other.node == connection.node);
+        boolean mayBeBalanced = !addresses.isOwnAddress(connection.node, connection.link.address);
+        boolean isDue = Clock.nowMs() - connection.openedAt >= REBALANCE_MS;
+        if (isOnlyNode && mayBeBalanced && isDue) retire(connection, failure.getMessage());
     }
 
     void close() {

@@ -43,6 +43,9 @@ final class Pipeline implements Nodes.Events {
     final Sender sender;
     final Results results;
 
+    /** Tests turn it off before the start, because on a busy machine their node may answer a ping too late. */
+    boolean givesUpSilentNodes = true;
+
     private final long timeoutMs;
     private final long firstTimeoutMs;
     private final KeyOrder order;
@@ -300,7 +303,7 @@ final class Pipeline implements Nodes.Events {
         isInUse = !admission.isIdle() || now - usedAt < IDLE_AFTER_MS;
         expire(firstCalls, now);
         expire(calls, now);
-        nodes.tick(now, isInUse, now - dueAt > PAUSE_MS);
+        nodes.tick(now, isInUse, now - dueAt > PAUSE_MS || !givesUpSilentNodes);
         results.tick(now);
         router.tick(now);
         sender.dropEnded();

@@ -141,7 +141,7 @@ final class Results {
         var turn = call.turn;
         pipeline.land(call);
         call.note(failure);
-        if (Failures.blamesNode(failure)) origin.connection().avoid();
+        if (Failures.blamesNode(failure)) pipeline.nodes.blame(origin.connection(), failure);
         if (call.hasClaim
                 && failure.getReason() != Reason.REASON_BUSY
                 && failure.getReason() != Reason.REASON_STOPPED) {

@@ -126,7 +126,9 @@ final class ResumingStream<Q, R> {
     private void leave(Types.Error failure) {
         var present = attempt;
         boolean isNodesFault = Failures.blamesNode(failure) && !isOver() && Pipeline.cancellation() == null;
-        if (present != null && isNodesFault) pipeline.guard.run(present.connection::avoid);
+        if (present != null && isNodesFault) {
+            pipeline.guard.run(() -> pipeline.nodes.blame(present.connection, failure));
+        }
         restart();
     }
 

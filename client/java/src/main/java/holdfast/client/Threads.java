@@ -11,10 +11,24 @@ final class Threads {
     static final Executor BACKGROUND = Executors.newCachedThreadPool(task -> daemon("holdfast-background", task));
 
     /** Completes futures. It adds a thread whenever a callback waits for another future, so that cannot deadlock. */
-    static final Executor CALLBACKS =
+    private static final Executor CALLBACKS =
             new ForkJoinPool(Math.max(4, Runtime.getRuntime().availableProcessors()), CallbackThread::new, null, true);
 
     private Threads() {}
+
+    /** Runs a user's codec and callbacks with the caller's class loader, in which serializers look for classes. */
+    static void callBack(ClassLoader loader, Runnable task) {
+        CALLBACKS.execute(() -> {
+            var thread = Thread.currentThread();
+            var before = thread.getContextClassLoader();
+            thread.setContextClassLoader(loader);
+            try {
+                task.run();
+            } finally {
+                thread.setContextClassLoader(before);
+            }
+        });
+    }
 
     static Thread daemon(String name, Runnable task) {
         var thread = new Thread(task, name);

@@ -27,6 +27,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.function.Function;
 import java.util.function.Predicate;
+import java.util.logging.Logger;
 
 /** A node in this process, with the shards [, "m") and ["m", ) of "default". A test decides the fate of operations. */
 final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
@@ -35,6 +36,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         /** Until {@link #release}. */
         HOLD,
         REFUSE_AS_BUSY,
+        REFUSE_WITHOUT_QUORUM,
         SERVE_AND_BREAK_STREAM
     }
 
@@ -51,6 +53,10 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
 
     private record Write(ByteString bytes, Result result) {}
 
+    /** Logs a stack trace when a client speaks TLS to this node. The field keeps the logger, and so its level. */
+    private static final Logger CONNECTION_LOG =
+            Logger.getLogger("io.grpc.netty.shaded.io.grpc.netty.NettyServerTransport.connections");
+
     private static final ByteString CUT = ByteString.copyFromUtf8("m");
 
     volatile Function<Arrival, Fate> fate = arrival -> Fate.SERVE;
@@ -58,6 +64,12 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     volatile boolean forwards = true;
 
     volatile long incarnation = 1;
+
+    /** True: the map lacks its address, as if the endpoint were a load balancer. */
+    volatile boolean isBalanced;
+
+    /** How many streams it has welcomed. */
+    volatile int streams;
 
     private final Server server;
     private final List<Arrival> arrivals = new ArrayList<>();
@@ -67,6 +79,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     private long revision;
 
     FakeNode() throws IOException {
+        CONNECTION_LOG.setLevel(java.util.logging.Level.WARNING);
         var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0);
         server = NettyServerBuilder.forAddress(loopback)
                 .addService(this)
@@ -146,6 +159,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
                 case SERVE -> responses.onNext(serve(arrival));
                 case HOLD -> held.add(() -> responses.onNext(serve(arrival)));
                 case REFUSE_AS_BUSY -> responses.onNext(refusal(operation, Reason.REASON_BUSY));
+                case REFUSE_WITHOUT_QUORUM -> responses.onNext(refusal(operation, Reason.REASON_NO_QUORUM));
                 case SERVE_AND_BREAK_STREAM -> {
                     serve(arrival);
                     responses.onError(Status.UNAVAILABLE.asException());
@@ -157,11 +171,12 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     }
 
     private StreamResponse welcome() {
+        streams++;
         var response = StreamResponse.newBuilder();
         var welcome = response.getWelcomeBuilder().setClusterId("fake").setIncarnation(incarnation);
         welcome.setNode(1).setForwards(forwards).setFramesInFlightMax(16);
         var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
-        shard.addReplicasBuilder().setNode(1).setAddress(endpoint());
+        shard.addReplicasBuilder().setNode(1).setAddress(isBalanced ? "" : endpoint());
         welcome.getMapBuilder().addShards(shard.clone().setGroup(1).setEnd(CUT));
         welcome.getMapBuilder().addShards(shard.clone().setGroup(2).setStart(CUT));
         return response.build();

@@ -21,6 +21,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -45,11 +46,17 @@ class PipelineTest {
     }
 
     private void connect() {
-        cache = Holdfast.builder()
-                .endpoints(node.endpoint())
-                .tls(null)
-                .timeout(Duration.ofMinutes(5))
-                .connect();
+        connect(Duration.ofMinutes(5), Codec.UTF8);
+    }
+
+    /** The client keeps its stream however slow the machine is, so only a test's fates cause retries. */
+    private void connect(Duration timeout, Codec<String> values) {
+        var endpoints = Endpoint.parseAll(node.endpoint());
+        var plaintext = new Credentials(null, null);
+        var pipeline = new Pipeline(endpoints, plaintext, "default", timeout.toMillis(), timeout.toMillis());
+        pipeline.givesUpSilentNodes = false;
+        pipeline.start();
+        cache = new Holdfast<>(pipeline, new Operations<>(Codec.UTF8, values));
     }
 
     private void loseFirstAnswer() {
@@ -109,6 +116,30 @@ class PipelineTest {
         assertEquals(1, node.arrivals().size());
         node.fate = arrival -> Fate.SERVE;
         cache.put("k", "v");
+    }
+
+    @Test
+    void aBusyLeaderIsAskedAgainWithoutADetour() {
+        var isFirst = new AtomicBoolean(true);
+        node.fate = arrival -> isFirst.getAndSet(false) ? Fate.REFUSE_AS_BUSY : Fate.SERVE;
+        connect();
+        cache.put("k", "v");
+        assertFalse(lastArrival().frame().getForward());
+    }
+
+    @Test
+    void aNodeWithoutAMajorityBehindALoadBalancerIsLeft() {
+        node.isBalanced = true;
+        node.fate = arrival -> node.streams == 1 ? Fate.REFUSE_WITHOUT_QUORUM : Fate.SERVE;
+        connect();
+        assertEquals(1, cache.increment("n", 1));
+    }
+
+    @Test
+    void aCallWithoutAnAnswerEndsAtItsDeadline() {
+        node.fate = arrival -> Fate.HOLD;
+        connect(Duration.ofMillis(100), Codec.UTF8);
+        assertEquals(Reason.REASON_DEADLINE, failureOf(cache.async().get("k")).reason());
     }
 
     @Test
@@ -193,6 +224,22 @@ class PipelineTest {
         node.release();
         assertEquals(
                 51, callbacks.stream().map(CompletableFuture::join).distinct().count());
+    }
+
+    @Test
+    void aFutureIsDecodedWithTheClassLoaderOfItsCaller() {
+        var loaders = new CopyOnWriteArrayList<ClassLoader>();
+        connect(Duration.ofMinutes(5), new Codec<>(Codec.UTF8.encode(), bytes -> {
+            loaders.add(Thread.currentThread().getContextClassLoader());
+            return bytes.toStringUtf8();
+        }));
+        cache.put("k", "v");
+        var applications = List.of(new ClassLoader() {}, new ClassLoader() {});
+        for (var loader : applications) {
+            Thread.currentThread().setContextClassLoader(loader); // each test has a thread of its own
+            cache.async().get("k").join();
+        }
+        assertEquals(applications, loaders);
     }
 
     @Test
