@@ -159,7 +159,7 @@ final class Connection {
         if (excusesSilence) liveness.excuse(now);
         direct.dropEnded();
         forwarded.dropEnded();
-        var action = liveness.check(now, expectation(now));
+        var action = liveness.check(now, expectation(now), window.silentBytes());
         if (action == Liveness.Action.GIVE_UP) giveUp("the node does not answer pings");
         else if (window.isOverdue(now)) giveUp("the node has not answered an operation");
         else if (isRetired && !owesResults()) end(Failures.unknown(REASON_STOPPED, "the connection was replaced"));

@@ -11,6 +11,9 @@ final class Liveness {
     private static final long PONG_MS_MAX = 8000;
     private static final int PONG_ROUND_TRIPS = 4;
 
+    /** A node's HTTP/2 window: a stream carries no more in a round trip. */
+    private static final int ROUND_TRIP_BYTES = 256 << 10;
+
     enum Action {
         NONE,
         PING,
@@ -59,8 +62,12 @@ final class Liveness {
         silentSince = now;
     }
 
-    Action check(long now, Expectation expectation) {
-        if (isPinged) return now - Math.max(pingedAt, silentSince) > patienceMs() ? Action.GIVE_UP : Action.NONE;
+    /** @param uploadBytes what may still be on its way to the node, so that a ping waits behind it */
+    Action check(long now, Expectation expectation, int uploadBytes) {
+        if (isPinged) {
+            long waitedMs = now - Math.max(pingedAt, silentSince);
+            return waitedMs > patienceMs(uploadBytes) ? Action.GIVE_UP : Action.NONE;
+        }
         if (expectation == Expectation.NOTHING) silentSince = now;
         long limitMs = expectation == Expectation.RESULTS ? PING_AFTER_MS : PROBE_AFTER_MS;
         if (now - silentSince < limitMs) return Action.NONE;
@@ -69,8 +76,9 @@ final class Liveness {
         return Action.PING;
     }
 
-    private long patienceMs() {
-        long usualMs = Math.max(PONG_MS_MIN, PONG_ROUND_TRIPS * roundTripMs);
+    private long patienceMs(int uploadBytes) {
+        int roundTrips = PONG_ROUND_TRIPS + uploadBytes / ROUND_TRIP_BYTES;
+        long usualMs = Math.max(PONG_MS_MIN, roundTrips * roundTripMs);
         return Math.min(PONG_MS_MAX, usualMs << Math.min(earlierLosses, 10));
     }
 }

@@ -25,6 +25,7 @@ final class Window {
         final boolean isForwarded;
         private final long sentAt;
         private long timeoutMs;
+        private int bytes;
         private int unanswered;
         private boolean hasResult;
 
@@ -73,6 +74,15 @@ final class Window {
         return silent < SILENT_FRAMES_MAX;
     }
 
+    /** The size of the frames that have no result at all, and so may not have arrived yet. */
+    int silentBytes() {
+        int bytes = 0;
+        for (var frame : frames) {
+            if (!frame.hasResult) bytes += frame.bytes;
+        }
+        return bytes;
+    }
+
     /** Whether the node has broken its promise to answer. */
     boolean isOverdue(long now) {
         var oldest = frames.peekFirst();
@@ -81,6 +91,7 @@ final class Window {
 
     void add(Frame frame, OperationCall call, Shard shard) {
         bySequence.put(call.sequence, new Sent(call, shard, frame));
+        frame.bytes += call.size();
         frame.unanswered++;
         shard.unanswered++;
     }
