@@ -149,17 +149,17 @@ final class Connection {
         return !window.isEmpty() || !unaryCalls.isEmpty();
     }
 
-    /** @param wasPaused whether this process has not run since the last check */
-    void check(long now, boolean wasPaused) {
+    /** @param excusesSilence as when this process has not run since the last check */
+    void check(long now, boolean excusesSilence) {
         if (window == null) {
             long waitedMs = now - openedAt;
             if (waitedMs > link.connectTimeoutMs()) giveUp("no answer for " + waitedMs + " ms");
             return;
         }
-        if (wasPaused) liveness.excuse(now);
+        if (excusesSilence) liveness.excuse(now);
         direct.dropEnded();
         forwarded.dropEnded();
-        var action = liveness.check(now, expectation(now));
+        var action = liveness.check(now, expectation(now), window.silentBytes());
         if (action == Liveness.Action.GIVE_UP) giveUp("the node does not answer pings");
         else if (window.isOverdue(now)) giveUp("the node has not answered an operation");
         else if (isRetired && !owesResults()) end(Failures.unknown(REASON_STOPPED, "the connection was replaced"));
