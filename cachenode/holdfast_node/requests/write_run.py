@@ -11,7 +11,7 @@ Invariants:
 
 A shard keeps no record of a failure. If the answer to a batch is lost, its retry could therefore apply a
 write that had failed, after a later one that had succeeded. So a run must have only writes that succeed or
-fail together: rpc/cache/key_order.py chooses them. Even those can fail alone, for example in a full namespace.
+fail together: rpc/cache/key_order.py chooses them. Even those can fail alone, as in a full namespace.
 The revisions then show the wrong order, and one of the two writes ends as unknown.
 """
 
@@ -50,8 +50,8 @@ class WriteRun(Generic[W, B]):
     """
 
     __slots__ = (
-        "_decided", "_doubted", "_due", "_in_doubt", "_numbers", "_positions", "_revisions", "_sent", "_waiting",
-        "batch", "refusal",
+        "_decided", "_doubted", "_due", "_in_doubt", "_numbers", "_positions", "_revisions", "_sent",
+        "_waiting", "batch", "refusal",
     )  # fmt: skip
 
     def __init__(self) -> None:

@@ -81,7 +81,7 @@ class Frame {
   }
 
   /** One result for each operation, or null for no answer. By default all succeed. */
-  answer(results = this.operations.map(() => ({ revision: 1 })), fields = {}) {
+  answer(results = this.operations.map((_, at) => ({ revision: at + 1 })), fields = {}) {
     const given = results.flatMap((result, at) =>
       result ? { sequence: this.operations[at].sequence, ...result } : [],
     );

@@ -37,6 +37,10 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         HOLD,
         REFUSE_AS_BUSY,
         REFUSE_WITHOUT_QUORUM,
+        /** It has no effect and no answer, like a failure whose answer is lost. */
+        IGNORE,
+        /** The node has forwarded it without an answer, and its clock has then stepped by an hour. */
+        TOO_LATE_IN_DOUBT,
         SERVE_AND_BREAK_STREAM
     }
 
@@ -160,6 +164,13 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
                 case HOLD -> held.add(() -> responses.onNext(serve(arrival)));
                 case REFUSE_AS_BUSY -> responses.onNext(refusal(operation, Reason.REASON_BUSY));
                 case REFUSE_WITHOUT_QUORUM -> responses.onNext(refusal(operation, Reason.REASON_NO_QUORUM));
+                case IGNORE -> {}
+                case TOO_LATE_IN_DOUBT -> {
+                    var response = refusal(operation, Reason.REASON_TOO_LATE).toBuilder();
+                    var answers = response.getAnswersBuilder(0).setStampMs(System.currentTimeMillis() + 3_600_000);
+                    answers.getResultsBuilder(0).getErrorBuilder().setOutcome(Types.Outcome.OUTCOME_UNKNOWN);
+                    responses.onNext(response.build());
+                }
                 case SERVE_AND_BREAK_STREAM -> {
                     serve(arrival);
                     responses.onError(Status.UNAVAILABLE.asException());

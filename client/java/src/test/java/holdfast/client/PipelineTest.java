@@ -183,6 +183,28 @@ class PipelineTest {
     }
 
     @Test
+    void writesThatARetryHasAppliedOutOfOrderDoNotBothSucceed() throws InterruptedException {
+        connect();
+        heldPut("k");
+        var earlier = cache.async().put("k", "earlier");
+        var later = cache.async().put("k", "later");
+        var fates = new ArrayDeque<>(List.of(Fate.IGNORE, Fate.SERVE_AND_BREAK_STREAM));
+        node.fate = arrival -> fates.isEmpty() ? Fate.SERVE : fates.remove();
+        node.release();
+        earlier.join();
+        assertEquals(OUTCOME_UNKNOWN, failureOf(later).outcome());
+    }
+
+    @Test
+    void aWriteThatAForwardingNodeHasLeftInDoubtGetsNoNewTime() {
+        var fates = new ArrayDeque<>(List.of(Fate.REFUSE_WITHOUT_QUORUM, Fate.TOO_LATE_IN_DOUBT));
+        node.fate = arrival -> fates.isEmpty() ? Fate.SERVE : fates.remove();
+        connect();
+        var failure = assertThrows(HoldfastException.class, () -> cache.increment("n", 1));
+        assertEquals(OUTCOME_UNKNOWN, failure.outcome());
+    }
+
+    @Test
     void aRefusedWriteIsNotRetriedAfterALaterOneOfItsKeyHasSucceeded() throws InterruptedException {
         connect();
         heldPut("k");
