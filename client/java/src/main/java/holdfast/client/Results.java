@@ -21,14 +21,18 @@ import java.util.Queue;
  */
 final class Results {
     private static final int REPAIRS_MAX = 2;
+    private static final Types.Error OUT_OF_ORDER = Failures.unknown(
+            Reason.REASON_BUSY,
+            "after a lost answer, the writes of this key have taken effect in another order: read the key");
 
     /**
      * Where a failure comes from.
      *
      * @param isForwarded whether the node was to find the shard itself
+     * @param isUnary whether the attempt was a unary call
      * @param stampMs the time of the call's group; 0: not known
      */
-    record Origin(Connection connection, boolean isForwarded, long stampMs) {}
+    record Origin(Connection connection, boolean isForwarded, boolean isUnary, long stampMs) {}
 
     private final Pipeline pipeline;
     private final Queue<Turn> backingOff = new PriorityQueue<>(Comparator.comparingLong(turn -> turn.retryAt));
@@ -64,7 +68,7 @@ final class Results {
     /** The connection has ended. */
     void lost(Connection connection) {
         var failure = connection.loss();
-        var origin = new Origin(connection, true, 0);
+        var origin = new Origin(connection, true, false, 0);
         for (var sent : connection.window.drain()) {
             if (!sent.call().isEnded) failed(sent.call(), failure, origin);
         }
@@ -73,7 +77,9 @@ final class Results {
     void succeeded(Call<?> call) {
         pipeline.land(call);
         served(call);
-        call.failure = null;
+        boolean isOutOfOrder =
+                call.isInDoubt && call.result instanceof Result result && !call.turn.agreesWithOrder(call, result);
+        call.failure = isOutOfOrder ? OUT_OF_ORDER : null;
         pipeline.end(call);
         settle(call.turn);
     }
@@ -134,7 +140,7 @@ final class Results {
         }
         boolean isForwarded = sent.frame().isForwarded;
         if (!isForwarded) pipeline.router.learn(failure, answers, sent.shard());
-        failed(sent.call(), failure, new Origin(connection, isForwarded, answers.getStampMs()));
+        failed(sent.call(), failure, new Origin(connection, isForwarded, false, answers.getStampMs()));
     }
 
     private void retryOrEnd(Call<?> call, Types.Error failure, Origin origin) {
@@ -203,12 +209,17 @@ final class Results {
                         });
     }
 
-    /** A new identity is safe only if the old one was never valid: a node that forwards makes several attempts. */
+    /**
+     * A new identity is safe only if the node's own attempts had no effect. The error of a unary call does not tell
+     * that, but they had none if the old identity was never valid.
+     */
     private void renewIdentity(Call<?> call, Types.Error failure, Origin origin, long stampMs) {
         var shards = pipeline.shards;
         shards.learnTime(call.turn.shard, stampMs, Clock.nowMs());
-        if (failure.getReason() == Reason.REASON_TOO_LATE
-                && shards.stampAt(call.turn.shard, call.sentAt) <= call.notAfterMs) {
+        boolean wasNeverValid = failure.getReason() != Reason.REASON_TOO_LATE
+                || shards.stampAt(call.turn.shard, call.sentAt) > call.notAfterMs;
+        boolean hadNoEffect = origin.isUnary() ? wasNeverValid : failure.getOutcome() == OUTCOME_REFUSED;
+        if (!hadNoEffect) {
             retryOrEnd(call, failure, origin);
             return;
         }

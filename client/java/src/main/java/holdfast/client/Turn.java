@@ -1,5 +1,6 @@
 package holdfast.client;
 
+import holdfast.v1.CacheOuterClass.Result;
 import java.util.ArrayList;
 import java.util.List;
 
@@ -8,6 +9,8 @@ import java.util.List;
  * travel in one frame, so the node applies them in order.
  */
 final class Turn {
+    private record Success(int position, long revision) {}
+
     final List<Call<?>> calls = new ArrayList<>(1);
     /** The turns that wait for this one. */
     final List<Turn> followers = new ArrayList<>(0);
@@ -23,6 +26,9 @@ final class Turn {
     boolean isSealed;
     /** The position of the last write that a node has applied, or has compared with the key. -1: none. */
     int lastServed = -1;
+
+    /** The writes that have succeeded after they were in doubt. */
+    private final List<Success> successes = new ArrayList<>(0);
 
     Shard shard;
     /** How many rounds of attempts have failed in a row. */
@@ -48,6 +54,18 @@ final class Turn {
                 || call.run() == Call.Run.NONE
                 || call.run() != calls.get(0).run()) return false;
         return calls.size() < Outbox.FRAME_OPERATIONS && size + call.size() <= Outbox.FRAME_BYTES;
+    }
+
+    /**
+     * Whether the revision of a write agrees with its position. It does not if the write has failed alone, as in a full
+     * namespace, and that answer was lost: the retry has then applied it behind later ones.
+     */
+    boolean agreesWithOrder(Call<?> call, Result result) {
+        for (var other : successes) {
+            if (other.position() < call.position != other.revision() < result.getRevision()) return false;
+        }
+        successes.add(new Success(call.position, result.getRevision()));
+        return true;
     }
 
     /** The position of the last open write that may have taken effect. -1: none. */

@@ -92,7 +92,7 @@ final class UnaryAttempt {
         pipeline.sender.unaryCallEnded();
         if (call.isEnded) return;
         if (Failures.revealsState(failure)) markUnproven(); // a status has no token
-        pipeline.results.failed(call, failure, new Results.Origin(connection, true, 0));
+        pipeline.results.failed(call, failure, new Results.Origin(connection, true, true, 0));
     }
 
     private void markUnproven() {
