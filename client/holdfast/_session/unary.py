@@ -145,9 +145,12 @@ async def reach(session: Session, address: str, timeout_s: float = REACH_S) -> N
     if stream is not None and stream.ready:
         return
     session.check_usable()
-    with contextlib.suppress(TimeoutError):
+    try:
         async with asyncio.timeout(min(timeout_s, REACH_S)):
             stream = await session.streams.reach(address, _nodes_by_address(session).get(address, 0))
+    except TimeoutError:
+        if timeout_s < REACH_S:
+            raise error(Reason.DEADLINE, f"{address} did not answer in the rest of the call's time") from None
     if stream is None or not stream.ready:
         rejection = stream.rejection if stream is not None else None
         raise copy.copy(rejection) or error(Reason.STOPPED, f"{address} did not answer: it cannot be reached")
