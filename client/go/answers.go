@@ -109,6 +109,7 @@ func (s *stream) takeError(k *call, answers *pb.Answers, result *pb.Result, now 
 	if k.failure.blamesNode() {
 		s.link.avoid(now)
 	}
+	s.link.rebalanceIfCutOff(k.failure)
 	switch k.failure.Reason {
 	case pb.Reason_REASON_NOT_LEADER, pb.Reason_REASON_WRONG_SHARD:
 		signal(c.mapIsStale)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,6 +24,9 @@ import (
 const (
 	testNamespace = "shop"
 	testStampMs   = 1_000_000
+
+	// balancer is the number in the address of a load balancer, which takes the nodes in turn.
+	balancer = 100
 )
 
 // fakeCluster has three nodes in memory, whose answers a test gives by hand. It runs in the virtual time of synctest.
@@ -31,6 +35,8 @@ const (
 type fakeCluster struct {
 	t     *testing.T
 	nodes map[uint32]*fakeNode
+
+	balanced atomic.Uint32 // connections that the load balancer has passed on
 }
 
 type fakeNode struct {
@@ -136,6 +142,10 @@ func (f *fakeCluster) connect(endpoint uint32) *Client {
 }
 
 func (f *fakeCluster) dial(ctx context.Context, address string) (net.Conn, error) {
+	if address == addressOf(balancer) {
+		turn := f.balanced.Add(1) - 1
+		return f.nodes[turn%3+1].listener.DialContext(ctx)
+	}
 	for id, node := range f.nodes {
 		node.mu.Lock()
 		isReachable := address == addressOf(id) && !node.isBlackHole && !node.isFrozen

@@ -6,9 +6,15 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-const avoidFor = 5 * time.Second
+const (
+	avoidFor = 5 * time.Second
+	// rebalanceAfter is the least age of a stream that is replaced in the hope of another node.
+	rebalanceAfter = 2 * time.Second
+)
 
 // link is one connection to a node. A node that was given up gets a new one, because a load balancer may then choose
 // another node.
@@ -78,6 +84,19 @@ func (l *link) drop(why *Error) {
 
 // avoid makes the link the last choice for calls that any node can serve.
 func (l *link) avoid(now time.Time) { l.avoidedUntil = now.Add(avoidFor) }
+
+// rebalanceIfCutOff retires the link if its node is the only one and lacks a majority. A load balancer may lead to a
+// better node, but only with a new connection.
+func (l *link) rebalanceIfCutOff(failure *Error) {
+	c, s := l.client, l.stream
+	if failure.Reason != pb.Reason_REASON_NO_QUORUM || s == nil || time.Since(s.openedAt) < rebalanceAfter {
+		return
+	}
+	isOtherNode := func(other *link) bool { return other.stream != nil && other.stream.node != s.node }
+	if !slices.ContainsFunc(c.links, isOtherNode) && c.shards.addressOf(s.node) != s.name {
+		l.retire(refusal(pb.Reason_REASON_STOPPED, "the node at %s has no majority", l.address))
+	}
+}
 
 // acquire keeps the connection open for a gRPC call beside the stream, and has the node watched meanwhile.
 func (l *link) acquire(need reliance) {

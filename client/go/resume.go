@@ -137,5 +137,9 @@ func (w *watch[Response]) follow(ctx context.Context) *Error {
 			"the watch at %s has not caught up in time: see whether each shard has a majority, or raise Config.Timeout for a slow link",
 			l.address)
 	}
-	return l.explain(err)
+	failure = l.explain(err)
+	w.client.mu.Lock()
+	defer w.client.mu.Unlock()
+	l.rebalanceIfCutOff(failure)
+	return failure
 }

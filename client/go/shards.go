@@ -72,6 +72,18 @@ func (m *shardMap) update(from *pb.ShardMap, isReachable func(node uint32) bool)
 	}
 }
 
+// addressOf returns the node's own address, or "" if it has no replica.
+func (m *shardMap) addressOf(node uint32) string {
+	for _, each := range m.shards {
+		for _, replica := range each.replicas {
+			if replica.Node == node {
+				return replica.Address
+			}
+		}
+	}
+	return ""
+}
+
 func (m *shardMap) spanOf(entry *pb.Shard) span {
 	whole := namespaceSpan(m.namespace)
 	covered := span{start: slices.Concat(whole.start, entry.Start), end: whole.end}

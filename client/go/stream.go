@@ -23,6 +23,8 @@ type stream struct {
 	link     *link
 	rpc      pb.Cache_StreamClient
 	welcome  *pb.Welcome // until the stream is in use
+	name     string      // of the endpoint
+	openedAt time.Time
 	node     uint32
 	origin   origin
 	forwards bool
@@ -55,6 +57,8 @@ func openStream(l *link, name string, timeout time.Duration) (*stream, *Error) {
 	s := &stream{
 		client:      l.client,
 		link:        l,
+		name:        name,
+		openedAt:    time.Now(),
 		apiToken:    l.client.dialer.apiToken.get(),
 		sent:        map[uint64]sentOperation{},
 		wakeSender:  make(chan struct{}, 1),

@@ -98,6 +98,7 @@ func (a *unaryAttempt) end(header *pb.Header, failure *Error) {
 	defer c.mu.Unlock()
 	if failure != nil {
 		c.backlog.setWaiting(k, true)
+		a.link.rebalanceIfCutOff(failure)
 		if s := a.link.stream; s != nil && s.wasSilent {
 			k.losses++
 		}

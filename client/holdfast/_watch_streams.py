@@ -214,7 +214,7 @@ class WatchSubscriptions:
             if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
                 return
             stream.remove(part)
-            self._cancelled(part, watch, failure)
+            self._cancelled(stream, part, watch, failure)
         elif watch.is_full(part):
             part.paused = True
             stream.cancel(part)
@@ -225,13 +225,15 @@ class WatchSubscriptions:
         else:
             add_unknown(self._session, part.watch.namespace, part.keys)
 
-    def _cancelled(self, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
+    def _cancelled(self, stream: WatchStream, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
         """The node has ended a subscription: subscribes again, unless the failure is permanent."""
         if failure.reason is Reason.COMPACTED and watch.or_snapshot:
             part.point = None
             failure = error(Reason.STOPPED, f"it starts again with a snapshot: {failure}")
         self._session.learn_shards(failure.shards)
         self._resubscribe(part, watch, failure)
+        if failure.reason is Reason.NO_QUORUM:
+            self._session.streams.rebalance(stream.address)
 
     def _has_moved(self, part: WatchPart, watch: Watch) -> bool:
         """Whether the part's keys are now served by another group than the one last asked, or by several."""
@@ -388,7 +390,7 @@ class WatchStream:
         self.node = node
         self.why = "closed by the node"  # why the stream ended
         self.incarnation = session.token.incarnation
-        self._address = address
+        self.address = address
         self._session = session
         self._owner = weakref.ref(owner)
         self._parts: dict[int, WatchPart] = {}  # by the number of the subscription
@@ -444,7 +446,7 @@ class WatchStream:
 
     def end_if_token_changed(self) -> bool:
         """Ends the stream if there is a newer API token. Its parts are then subscribed with that one."""
-        has_changed = self._session.channels.has_newer_token(self._address, wire.WATCH)
+        has_changed = self._session.channels.has_newer_token(self.address, wire.WATCH)
         if has_changed and self._rpc is not None:
             self._rpc.cancel()
         return has_changed
@@ -460,8 +462,8 @@ class WatchStream:
         """Serves until the stream breaks, the node stops answering or the session closes."""
         writer: asyncio.Task[None] | None = None
         try:
-            await unary.reach(self._session, self._address)
-            rpc = self._rpc = self._session.channels.open_watch(self._address)
+            await unary.reach(self._session, self.address)
+            rpc = self._rpc = self._session.channels.open_watch(self.address)
             writer = self._loop.create_task(self._write(rpc))
             writer.add_done_callback(lambda _: rpc.cancel())
             self._session.streams.loss_listeners[rpc.cancel] = self.node
@@ -476,9 +478,10 @@ class WatchStream:
             self.why = str(unreached)
         except TimeoutError:
             self.why = f"no message for {MESSAGE_TIMEOUT_S:g} s"
+            self._session.streams.rebalance(self.address)  # a replica without a leader sends no progress
         except Exception as exc:  # noqa: BLE001 - after any failure the parts are subscribed elsewhere
             self.why = describe(exc)
-            self._session.note_connection_failure(f"{self._address}: watch: {self.why}")
+            self._session.note_connection_failure(f"{self.address}: watch: {self.why}")
         finally:
             await self._end(writer)
 
@@ -490,7 +493,7 @@ class WatchStream:
         """
         now, probe_at = self._loop.time(), self._heard_at + PROBE_AFTER_S
         if self._parts:
-            stream = self._session.streams.stream_to(self.node, self._address)
+            stream = self._session.streams.stream_to(self.node, self.address)
             probe_at = max(probe_at, stream.liveness.heard_at + PROBE_AFTER_S)
             stream.has_served_watch |= self._heard_at > 0
             if probe_at <= now:
@@ -538,4 +541,4 @@ class WatchStream:
             owner.on_stream_end(self, parts)
 
     def __repr__(self) -> str:
-        return f"<WatchStream {self._address} node {self.node}, {len(self._parts)} parts>"
+        return f"<WatchStream {self.address} node {self.node}, {len(self._parts)} parts>"

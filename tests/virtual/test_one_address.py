@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+from contextlib import contextmanager
 from unittest.mock import patch
 
 import holdfast
@@ -19,6 +21,7 @@ from holdfast_node.rpc.cache.relay import Relay
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.shard.shard import Shard
 
+from tests.virtual.network import Network
 from tests.virtual.scenarios import nodes_of, paused, with_cluster
 from tests.virtual.world import until
 
@@ -28,6 +31,31 @@ def tunnel_to(cluster, number):
     cluster.links.cut(between([CLIENTS], cluster.numbers))
     spec = cluster.nodes[number].spec
     return f"{spec.host}:{spec.port}"
+
+
+@contextmanager
+def load_balancer(cluster, first):
+    """As `tunnel_to`, but the address leads to all nodes in turn."""
+    cluster.links.cut(between([CLIENTS], cluster.numbers))
+    nodes = itertools.cycle([cluster.nodes[first], *cluster.others(first)])
+    connect = Network.connect
+
+    def balanced(network, loop, address):
+        if address == ("192.0.2.1", 7400):
+            spec = next(nodes).spec
+            address = spec.host, spec.port
+        return connect(network, loop, address)
+
+    with patch.object(Network, "connect", balanced):
+        yield "192.0.2.1:7400"
+
+
+async def cut_off(cluster, number, namespace="default"):
+    """Returns a client of another node, once the cluster has noticed."""
+    others = [node.number for node in cluster.others(number)]
+    cluster.links.cut(between([number], others))
+    await asyncio.sleep(5)
+    return await cluster.client(namespace, endpoints=tunnel_to(cluster, others[0]))
 
 
 def forwarded_frames():
@@ -217,6 +245,51 @@ async def test_a_relayed_watch_returns_to_the_replica_without_a_gap(cluster):
             await asyncio.sleep(0.2)
         await client.increment("k")
         assert [int(event.value) for event in await taken(watch, count + 1)] == list(range(1, count + 2))
+
+
+@pytest.mark.parametrize("is_of_device", [False, True])
+@with_cluster()
+async def test_a_call_leaves_a_cut_off_node_behind_a_load_balancer(cluster, is_of_device):
+    await cluster.create("far", replicas=3, eviction="EVICTION_NOEVICT")
+    follower = await cluster.follower()
+    with load_balancer(cluster, follower) as endpoint:
+        client = await cluster.client("far", endpoints=endpoint)
+        await client.put("k", "0")
+        await cut_off(cluster, follower)
+        if is_of_device:
+            assert await client.devices.get("door") is None
+        else:
+            assert (await client.increment("k")).value == 1
+
+
+@with_cluster()
+async def test_a_device_watch_leaves_a_cut_off_node_behind_a_load_balancer(cluster):
+    await cluster.create("far", replicas=3, eviction="EVICTION_NOEVICT")
+    follower = await cluster.follower()
+    with load_balancer(cluster, follower) as endpoint:
+        client = await cluster.client("far", endpoints=endpoint)
+        await client.devices.update("door", {"open": False})
+        async with client.devices.watch("door") as watch, asyncio.timeout(30):
+            await anext(watch)
+            writer = await cut_off(cluster, follower, "far")
+            await writer.devices.update("door", {"open": True})
+            assert (await anext(watch)).patch == {"open": True}
+
+
+@pytest.mark.parametrize("makes_call", [False, True])
+@with_cluster()
+async def test_a_watch_leaves_a_cut_off_node_behind_a_load_balancer(cluster, makes_call):
+    """A refused call tells at once. Otherwise it takes the silence of the watch."""
+    follower = await cluster.follower()
+    with load_balancer(cluster, follower) as endpoint:
+        client = await cluster.client(endpoints=endpoint)
+        async with client.watch(prefix="k") as watch, asyncio.timeout(10 if makes_call else 30):
+            await until(lambda: watch.points, "the watch has begun")
+            writer = await cut_off(cluster, follower)
+            await writer.put("k", "v")
+            if makes_call:
+                await client.get("k")
+            assert (await anext(watch)).value == b"v"
 
 
 @with_cluster()

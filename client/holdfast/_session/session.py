@@ -424,6 +424,8 @@ class Session:
             node_is_behind=node_is_behind,
             lacks_replica=call.is_forwarded and shard is not None and not shard.address_of(stream.node),
         )
+        if failure.reason is Reason.NO_QUORUM:
+            self.streams.rebalance(stream.address)
 
     def _learn_from_failure(self, call: Call, shard: Shard, node: int, failure: HoldfastError) -> bool:
         """Updates the choice of nodes for the shard. True: the failure names a leader that can be asked."""
@@ -704,7 +706,8 @@ class Session:
     def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that the node did not receive to other nodes. This counts as no failed attempt."""
         self.streams.remove(stream)
-        self.log.leaving(stream.node, stream.address, len(unsent))
+        if not stream.is_retired:
+            self.log.leaving(stream.node, stream.address, len(unsent))
         self._route_all(unsent)
         if not self.router.ready:
             self.streams.retry_endpoints()  # no other address may be within reach

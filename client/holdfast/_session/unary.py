@@ -165,4 +165,6 @@ def note_failure(session: Session, address: str, problem: TransportError, *, is_
                 session.router.mark_lost(node, asyncio.get_running_loop().time(), was_unresponsive=True)
         if stream := session.streams.by_address.get(address):
             stream.probe()
+    elif failure.reason is Reason.NO_QUORUM:
+        session.streams.rebalance(address)
     return failure

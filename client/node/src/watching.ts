@@ -85,7 +85,7 @@ export class Watch<Response> {
         const isFirstRejection = failure.reason === "UNAUTHENTICATED" && this.failures === 0;
         if (isFirstRejection) link.retire();
         else if (!mayPass(failure.reason)) throw toError(failure, "REFUSED");
-        if (failure.reason !== "BUSY") nodes.avoid(link, lastHeardAt);
+        if (failure.reason !== "BUSY") nodes.blame(link, failure.reason, lastHeardAt);
       }
       await this.sleep(backoffMs(++this.failures, failure));
     }

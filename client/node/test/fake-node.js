@@ -94,11 +94,14 @@ class Frame {
   }
 }
 
-/** Starts nodes and a client of the first. Node 1 leads the shards of "shop": group 1 below "m", and group 2. */
-async function start(context, { count = 1, ...options } = {}) {
+/**
+ * Starts nodes and a client of the first. Node 1 leads the shards of "shop": group 1 below "m", and group 2.
+ * isBalanced: the map has no addresses, so to the client its endpoint is a load balancer.
+ */
+async function start(context, { count = 1, isBalanced = false, ...options } = {}) {
   const cluster = {
     map() {
-      const replicas = nodes.map(({ id, address }) => ({ node: id, address }));
+      const replicas = nodes.map(({ id, address }) => ({ node: id, address: isBalanced ? "" : address }));
       const shard = { namespace: "shop", replicas, leader: 1 };
       const cut = Buffer.from("m");
       const shards = [
@@ -123,9 +126,16 @@ function failed(reason, outcome = "REFUSED", fields = {}) {
   return { error: { reason: `REASON_${reason}`, outcome: `OUTCOME_${outcome}`, ...fields } };
 }
 
+/** What ends a unary call or a watch. */
+function refusedStatus(reason) {
+  const metadata = new grpc.Metadata();
+  metadata.set("holdfast-error-bin", definitions["holdfast.v1.Error"].serialize(failed(reason).error));
+  return { code: grpc.status.UNAVAILABLE, metadata };
+}
+
 /** The token of an answer from group 1. */
 function seen(index) {
   return { start: Buffer.from("shop\0"), end: Buffer.from("shop\0m"), group: 1, index };
 }
 
-module.exports = { definitions, failed, grpc, seen, services, start };
+module.exports = { definitions, failed, grpc, refusedStatus, seen, services, start };

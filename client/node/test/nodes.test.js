@@ -10,7 +10,7 @@ const { Link } = require("../dist/network/link");
 const { Liveness } = require("../dist/network/liveness");
 const { readSettings } = require("../dist/settings");
 const { Watch } = require("../dist/watching");
-const { start } = require("./fake-node");
+const { failed, refusedStatus, start } = require("./fake-node");
 
 /** Accepts connections and says nothing, as the kernel of a frozen node does. */
 async function silent(context) {
@@ -76,6 +76,35 @@ test("fake timers do not stop a client", async (context) => {
   assert.match((await ended).stdout, /1n/);
 });
 
+/** Makes the connections that exist look so much older. */
+function advanceClock(context, ms) {
+  const now = performance.now.bind(performance);
+  context.mock.method(performance, "now", () => now() + ms);
+}
+
+for (const isBalanced of [true, false]) {
+  const title = `after NO_QUORUM, a call ${isBalanced ? "leaves a load balancer's" : "keeps a node's own"} connection`;
+  test(title, async (context) => {
+    const { client, node } = await start(context, { isBalanced });
+    client.put("k", "v").catch(() => {});
+    const frame = await node.frames.take();
+    advanceClock(context, 2000);
+    frame.answer([failed("NO_QUORUM")]);
+    await node.frames.take();
+    assert.equal(node.streams.length, isBalanced ? 2 : 1);
+  });
+}
+
+test("after NO_QUORUM, a watch leaves a load balancer's connection", async (context) => {
+  const { client, node } = await start(context, { isBalanced: true });
+  void client.devices.watch("d").next();
+  const first = (await node.calls.take()).call;
+  const peer = first.getPeer();
+  advanceClock(context, 2000);
+  first.emit("error", refusedStatus("NO_QUORUM"));
+  assert.notEqual((await node.calls.take()).call.getPeer(), peer);
+});
+
 const TLS_ALERT = Buffer.from("15030300020246", "hex");
 const HTTP2_SETTINGS = Buffer.from("000000040000000000", "hex");
 
@@ -139,7 +168,7 @@ test("a watch takes the response that has arrived while the event loop was block
       return { pause() {}, resume() {}, cancel: () => port1.close() };
     },
   };
-  const nodes = { rejectionSince() {}, pick: () => link, avoid: () => assert.fail("the node was given up") };
+  const nodes = { rejectionSince() {}, pick: () => link, blame: () => assert.fail("the node was given up") };
   const subject = { request() {}, decode: (message) => message, standing: () => "started" };
   const responses = new Watch({ nodes, hold: () => () => {} }, subject, { timeoutMs: 60_000 }).responses();
   assert.equal((await responses.next()).value, "response");

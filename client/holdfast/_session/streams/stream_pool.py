@@ -36,6 +36,7 @@ ENDPOINT_RETRY_S_MAX: Final = 2.0
 FIRST_CONNECT_SLACK: Final = 3.0
 CONNECT_ROUND_TRIPS: Final = 4  # TCP, TLS and HTTP/2
 PROBE_S: Final = 3.0  # between the pings of `probing`
+REBALANCE_S: Final = 2.0  # the least age of a stream that is replaced in the hope of another node
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
@@ -197,9 +198,22 @@ class StreamPool:
             # Perhaps only the connection is broken. Find out with a new one, while no call waits for it.
             self.open(stream.address, stream.node).liveness.continue_after(stream.liveness)
         for listener, node in list(self.loss_listeners.items()):
-            if stream.is_unreachable and node == stream.node:
+            if (stream.is_unreachable or (stream.is_retired and was_used)) and node == stream.node:
                 listener()
         return was_used
+
+    def rebalance(self, address: str) -> None:
+        """The node there lacks a majority. If it is the only one, a load balancer may lead to a better one.
+
+        That takes a new connection.
+        """
+        stream = self.by_address.get(address)
+        if stream is None or self.ready() != [stream]:
+            return
+        is_due = self._loop.time() - stream.created_at >= REBALANCE_S
+        if is_due and self._router.nodes().get(stream.node) != address:
+            self._channels.drain(address)
+            stream.retire()
 
     def _detach(self, stream: NodeStream, actual_node: int) -> bool:
         """Removes the stream from `by_node`, except as the stream of `actual_node`. True: it was there."""

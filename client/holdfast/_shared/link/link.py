@@ -61,6 +61,7 @@ class Link(ABC):
         self.liveness = PeerLiveness()
         self.connect_s = CONNECT_S
         self.was_welcomed = False
+        self.is_retired = False
         self.rejection: HoldfastError | None = None  # the node does not know the caller
         self.is_connecting = False  # the node has not accepted the connection yet
         self.has_served_watch = False  # on another stream
@@ -78,6 +79,7 @@ class Link(ABC):
         self._open_stream = open_stream
         self._hello = hello
         self._loop = asyncio.get_running_loop()
+        self.created_at = self._loop.time()
         self._wake: asyncio.Future[None] | None = None
         self._pause: asyncio.TimerHandle | None = None  # wakes the writer
         self._must_ping = False
@@ -201,6 +203,14 @@ class Link(ABC):
         if self._rpc is not None:
             self._rpc.cancel()
 
+    def retire(self) -> None:
+        """Sends nothing more, as after a goodbye, and ends the link when its frames are answered."""
+        self.ready, self.is_retired = False, True
+        self._why = self._why or "the connection was replaced"
+        self._on_goodbye()
+        if not self._in_flight:
+            self.abandon("")
+
     # ---- sending ----
 
     async def _write_frames(self, rpc: BytesStream) -> None:
@@ -293,7 +303,7 @@ class Link(ABC):
             if response.goodbye:
                 self.ready = False
                 self._on_goodbye()
-            if self.is_direct and not self.ready and not self._in_flight:
+            if (self.is_direct or self.is_retired) and not self.ready and not self._in_flight:
                 return
 
     # ---- liveness ----

@@ -91,9 +91,7 @@ class ChannelPool:
         if known is not None:
             if known.credentials is credentials and not known.channel.is_stuck():
                 return known.channel
-            task = asyncio.ensure_future(known.channel.close(DRAIN_S))
-            self._draining[task] = known.channel
-            task.add_done_callback(self._draining.pop)
+            self.drain(address)
         named = credentials._replace(server_name=server_name) if credentials and server_name else credentials
         channel = self._factory(address, named, self.lookups, self._patience)
         channel.may_connect = not self._is_closed
@@ -108,6 +106,14 @@ class ChannelPool:
     def addresses(self) -> set[str]:
         """The addresses that have a channel."""
         return set(self._open)
+
+    def drain(self, address: str) -> None:
+        """Gives later calls to the address a new channel. Those on the old one continue for DRAIN_S."""
+        known = self._open.pop(address, None)
+        if known is not None:
+            task = asyncio.ensure_future(known.channel.close(DRAIN_S))
+            self._draining[task] = known.channel
+            task.add_done_callback(self._draining.pop)
 
     async def drop(self, address: str) -> None:
         """Closes the channel to an address and ends its calls. A later call opens a new one."""

@@ -7,7 +7,7 @@ import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import { performance } from "node:perf_hooks";
 import { type Address, formatAddress, parseEndpoint } from "../endpoints";
-import { CLOSED, type Failure, refusal } from "../errors";
+import { CLOSED, type Failure, type Reason, refusal } from "../errors";
 import type { Welcome__Output } from "../generated/holdfast/v1/Welcome";
 import { mayPass } from "../pipeline/attempts";
 import { isForeign } from "../session/tokens";
@@ -22,6 +22,8 @@ const LOOKUP_EVERY_MS = { healthy: 30_000, failingEndpoint: 1000, failingInMap: 
 /** A link that has lasted so long is replaced at once. */
 const STABLE_MS = 1000;
 const AVOID_MS = 3000;
+/** The least age of a link that is replaced in the hope of another node. */
+const REBALANCE_MS = 2000;
 const READ_TOKEN_EVERY_MS = 1000;
 
 export interface NodesListener extends LinkListener {
@@ -61,6 +63,7 @@ export class Nodes {
   private readonly endpoints: Host[];
   /** By their addresses as the map has them. */
   private readonly discovered = new Map<string, Host>();
+  private ownAddresses: ReadonlyMap<number, string> = new Map();
   /** All that have not ended. */
   private readonly links = new Set<Link>();
   private origin: Origin | undefined;
@@ -96,8 +99,17 @@ export class Nodes {
     return byFailure.find((link) => link.node !== failed) ?? byFailure[0];
   }
 
-  avoid(link: Link, now: number): void {
+  /**
+   * Makes calls prefer other nodes. If the only node lacks a majority, a load balancer may lead to a better one, but
+   * only with a new connection.
+   */
+  blame(link: Link, reason: Reason, now: number): void {
     link.avoidedUntil = now + AVOID_MS;
+    if (reason !== "NO_QUORUM") return;
+    const isOnlyNode = this.usable.every((other) => other.node === link.node);
+    const mayBeBalanced = this.ownAddresses.get(link.node) !== link.address;
+    const isDue = now - link.openedAt >= REBALANCE_MS;
+    if (isOnlyNode && mayBeBalanced && isDue) link.retire();
   }
 
   hasNewerToken(link: Link): boolean {
@@ -121,6 +133,7 @@ export class Nodes {
 
   /** Takes the addresses of the nodes in the map. */
   discover(addresses: ReadonlyMap<number, string>): void {
+    this.ownAddresses = addresses;
     for (const [text, host] of this.discovered) {
       if (addresses.get(host.node ?? 0) === text) continue;
       this.discovered.delete(text);

@@ -62,7 +62,7 @@ export class Router {
     if (reason === "BUSY") return; // forwarding would only add load
     run.failedNode = link.node;
     if (reason === "LAGGING") return;
-    if (!NO_FAULT_OF_THE_NODE.has(reason)) this.nodes.avoid(link, now);
+    if (!NO_FAULT_OF_THE_NODE.has(reason)) this.nodes.blame(link, reason, now);
     this.isMapWanted = true;
     const shard = this.session.map.ofGroup(run.group);
     if (shard?.leader === link.node) shard.leader = 0;
