@@ -141,9 +141,11 @@ class Pair:
 
     def __init__(self, node, fake):
         self._sides = Side(node), Side(fake)
-        self.fake = fake
+        self._node, self.fake = node, fake
 
     async def check(self, made):
+        if self._node._backend.seen.claims:  # after an answer without a token, the next read is linearizable
+            await self._node.get("any key")
         of_node, of_fake = [await side.answer(*made) for side in self._sides]
         if of_node != of_fake:  # pytest would take minutes to explain a difference between large values
             shown = map(SHORT.repr, (tuple(made), of_node, of_fake))
