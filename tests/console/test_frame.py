@@ -93,7 +93,7 @@ def test_the_loss_of_the_serving_node_is_reported_until_it_returns(page, cluster
     node.signal(fault)
     try:
         expect(page.get_by_role("alert")).to_contain_text(f"{node.address} does not answer")
-        expect(page.get_by_role("link", name=cluster.address(2))).to_have_attribute(
+        expect(page.get_by_role("link", name=cluster.address(2), exact=True)).to_have_attribute(
             "href", cluster.url(node=2)
         )
         expect(health(page)).to_have_text("Not known")
