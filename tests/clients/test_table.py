@@ -722,7 +722,7 @@ def test_a_count_of_deleted_keys_says_if_it_is_too_low(installed, start, plain, 
 @pytest.mark.parametrize("release", ["", "0.4.0"])
 def test_one_reachable_address_is_enough(installed, start, plain, tmp_path, release):
     """The nodes that lead all shards are silent. With old nodes only the packages get through."""
-    if release and not releases.exists(release):
+    if release and not releases.exists(release):  # old nodes come from git, and a shallow clone lacks them
         pytest.skip(releases.why_missing(release))
     names = commands(installed, chosen(*PACKAGES) if release else NAMES)
 

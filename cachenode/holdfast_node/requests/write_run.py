@@ -112,8 +112,11 @@ class WriteRun(Generic[W, B]):
         if write not in self._in_doubt:
             return True
         position = self._positions[write]
-        if any((other < position) != (its < revision) for other, its in self._revisions.items()):
-            return False
+        for other_position, other_revision in self._revisions.items():
+            was_sent_earlier = other_position < position
+            was_applied_earlier = other_revision < revision
+            if was_sent_earlier != was_applied_earlier:
+                return False
         self._revisions[position] = revision
         return True
 

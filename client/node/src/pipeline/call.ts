@@ -122,11 +122,16 @@ export class Run {
 
   /**
    * Whether the revision of a write agrees with its place in the run. It does not if the write has failed alone, as in
-   * a full namespace, and that answer was lost: the retry has then applied it behind later ones.
+   * a full namespace, and that answer was lost: the retry has then applied it behind later ones. If it agrees, it is
+   * recorded.
    */
   acceptSuccess({ sequence }: Call, revision: bigint): boolean {
     this.successes ??= [];
-    if (this.successes.some((other) => other.sequence < sequence !== other.revision < revision)) return false;
+    for (const other of this.successes) {
+      const wasMadeEarlier = other.sequence < sequence;
+      const wasAppliedEarlier = other.revision < revision;
+      if (wasMadeEarlier !== wasAppliedEarlier) return false;
+    }
     this.successes.push({ sequence, revision });
     return true;
   }

@@ -78,7 +78,7 @@ final class Results {
         pipeline.land(call);
         served(call);
         boolean isOutOfOrder =
-                call.isInDoubt && call.result instanceof Result result && !call.turn.agreesWithOrder(call, result);
+                call.isInDoubt && call.result instanceof Result result && !call.turn.acceptSuccess(call, result);
         call.failure = isOutOfOrder ? OUT_OF_ORDER : null;
         pipeline.end(call);
         settle(call.turn);

@@ -58,11 +58,14 @@ final class Turn {
 
     /**
      * Whether the revision of a write agrees with its position. It does not if the write has failed alone, as in a full
-     * namespace, and that answer was lost: the retry has then applied it behind later ones.
+     * namespace, and that answer was lost: the retry has then applied it behind later ones. If it agrees, it is
+     * recorded.
      */
-    boolean agreesWithOrder(Call<?> call, Result result) {
+    boolean acceptSuccess(Call<?> call, Result result) {
         for (var other : successes) {
-            if (other.position() < call.position != other.revision() < result.getRevision()) return false;
+            boolean wasMadeEarlier = other.position() < call.position;
+            boolean wasAppliedEarlier = other.revision() < result.getRevision();
+            if (wasMadeEarlier != wasAppliedEarlier) return false;
         }
         successes.add(new Success(call.position, result.getRevision()));
         return true;
