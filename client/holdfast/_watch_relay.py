@@ -137,9 +137,8 @@ class WatchRelay:
                     yield pb.WatchPrefixResponse.FromString(data)
         except TransportError as problem:
             failure = unary.note_failure(session, address, problem, is_write=False)
-            if failure.reason is not Reason.UNAUTHENTICATED or not session.channels.has_newer_token(
-                address, method
-            ):
+            is_rejected = failure.reason is Reason.UNAUTHENTICATED
+            if not (is_rejected and session.channels.has_newer_token(address, method)):
                 raise failure from None
 
     def _is_needed(self) -> bool:
@@ -173,8 +172,10 @@ class WatchRelay:
             part.in_snapshot = False
             if part.point is None and not watch.or_snapshot:
                 watch.feed(part, (), _watch_point(piece, present))
-            position = (part.point.group, part.point.revision) if part.point else ()
-            pieces.append(Piece(part.keys, *position))
+            if part.point:
+                pieces.append(Piece(part.keys, group=part.point.group, revision=part.point.revision))
+            else:
+                pieces.append(Piece(part.keys))
         pieces = _filled_up(pieces, present.pieces)
         self._request.point = present.moved_to(pieces, with_snapshots=watch.or_snapshot)
         self._request.or_snapshot = self._request.partial_snapshots = watch.or_snapshot
