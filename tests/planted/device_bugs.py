@@ -28,6 +28,8 @@ EDITS = {
         "holdfast_node.devices.signals", "self.is_over = True\n        self.set()", "pass"
     ),
 }
+TOO_LITTLE = "too little"
+RUNS_MAX = 3
 FAULTS = {
     "blind-write": ("transfer-leader", "isolate-leader", "kill-leader"),
     "stale-read": ("transfer-leader", "isolate-leader", "pause-follower"),
@@ -36,17 +38,27 @@ FAULTS = {
 
 
 def broken_rules(name: str, folder: Path) -> set[str]:
-    """What the checker of fleets finds in a run with the bug."""
+    """What the checker of fleets finds in a run with the bug.
+
+    On a stalled machine a run may do too little to meet the bug. It then says nothing, and another follows.
+    """
+    for attempt in range(RUNS_MAX):
+        rules = _rules_of_run(name, folder / str(attempt))
+        if rules != {TOO_LITTLE}:
+            break
+    return rules - {TOO_LITTLE}
+
+
+def _rules_of_run(name: str, folder: Path) -> set[str]:
     from holdfast_chaos.runner import RunOptions, check_run, run  # a node must plant before it imports
 
     options = RunOptions(
         "fleet", FAULTS.get(name, ()), seconds=70 if name in FAULTS else 8, rate=30, rate_min=1, clients=3,
         interval=2, program=("-m", "tests.planted.device_bugs", "--node", name),
     )  # fmt: skip
+    folder.parent.mkdir(exist_ok=True)
     results = check_run(asyncio.run(run(options, folder))).results
-    return {found.rule for each in results if each.checker == "fleet" for found in each.findings} - {
-        "too little"
-    }
+    return {found.rule for each in results if each.checker == "fleet" for found in each.findings}
 
 
 def main() -> bool:

@@ -32,6 +32,7 @@ def test_calls_of_one_turn_share_a_frame():
 
     async def run():
         async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints) as client:
+            cluster.nodes[0].answers_pings = False  # or a late pong makes the client send the frame again
             await asyncio.gather(*(client.put(f"k{n}", "v") for n in range(100)))
             return [len(frame.operations) for frame in cluster.nodes[0].frames]
 
