@@ -12,6 +12,11 @@ const (
 	freeBacklog = 4096 // so many calls may wait, whatever the rate
 	maxBacklog  = 250_000
 	rateWindow  = 2 * time.Second
+	// assumedBytesPerSecond stands for the cluster's rate until that is known. A call counts with callBytes more.
+	assumedBytesPerSecond = 50 << 20
+	callBytes             = 1 << 10
+
+	backlogMessage = "more calls wait in this client than the cluster serves in time: make fewer calls, or allow more time"
 )
 
 // backlog counts the calls that wait in the client, and refuses new ones that would wait in vain. It does not need
@@ -32,16 +37,15 @@ type backlog struct {
 // admit counts a new call as waiting, or refuses it.
 func (b *backlog) admit(k *call) *Error {
 	isQuiet := b.waiting.Load() < freeBacklog && !b.isCongested.Load()
-	if !isQuiet && !b.hasRoom(time.Now(), k.deadline.Sub(k.began)) {
-		return refusal(pb.Reason_REASON_BUSY,
-			"more calls wait in this client than the cluster serves in time: make fewer calls, or allow more time")
+	if !isQuiet && !b.hasRoom(time.Now(), k.deadline.Sub(k.began), k.size) {
+		return &Error{Reason: pb.Reason_REASON_BUSY, Outcome: Refused, Message: backlogMessage}
 	}
 	b.setWaiting(k, true)
 	return nil
 }
 
-// hasRoom reports whether a call with this timeout would wait for at most half of it.
-func (b *backlog) hasRoom(now time.Time, timeout time.Duration) bool {
+// hasRoom reports whether a call with this timeout and size would wait for at most half of it.
+func (b *backlog) hasRoom(now time.Time, timeout time.Duration, size int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	waiting := b.waiting.Load()
@@ -52,10 +56,12 @@ func (b *backlog) hasRoom(now time.Time, timeout time.Duration) bool {
 		return true
 	}
 	b.noteCongestion(now)
-	// The first moments of a burst say little, because the client may still be connecting.
-	isMeasured := now.Sub(b.congestedSince) > timeout/20
-	servable := float64(b.served.Load()) * (timeout / 2).Seconds() / now.Sub(b.measuredSince).Seconds()
-	return waiting < maxBacklog && (!isMeasured || float64(waiting) <= servable)
+	rate := float64(b.served.Load()) / now.Sub(b.measuredSince).Seconds()
+	// The beginning of a burst says little: the client may still be connecting, and new goroutines take the CPU.
+	if now.Sub(b.congestedSince) <= timeout/4 {
+		rate = assumedBytesPerSecond / float64(callBytes+size)
+	}
+	return waiting < maxBacklog && float64(waiting) <= rate*(timeout/2).Seconds()
 }
 
 func (b *backlog) noteCongestion(now time.Time) {

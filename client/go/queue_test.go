@@ -29,9 +29,11 @@ func TestTheBacklogRefusesOnlyCallsThatWouldWaitInVain(t *testing.T) {
 	began := time.Now()
 	var b backlog
 	b.waiting.Store(20_000)
-	isAdmitted := func(after, timeout time.Duration) bool { return b.hasRoom(began.Add(after), timeout) }
+	isAdmitted := func(after, timeout time.Duration) bool { return b.hasRoom(began.Add(after), timeout, 100) }
 	equal(t, "admitting a burst", isAdmitted(0, 30*time.Second), true)
 	equal(t, "admitting it while connecting", isAdmitted(time.Second, 30*time.Second), true)
+	equal(t, "admitting it while its start slows the client", isAdmitted(time.Second, 5*time.Second), true)
+	equal(t, "admitting a burst of large values", b.hasRoom(began.Add(time.Second), 5*time.Second, 100_000), false)
 	b.served.Store(4000)
 	equal(t, "admitting a patient call", isAdmitted(2*time.Second, 30*time.Second), true)
 	equal(t, "admitting a hurried call", isAdmitted(2*time.Second, 5*time.Second), false)

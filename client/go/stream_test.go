@@ -235,7 +235,7 @@ func TestACallBehindALongBacklogIsRefusedAtOnce(t *testing.T) {
 		}
 		synctest.Wait()
 		startPut(t.Context(), client, "a") // It finds the congestion, which is measured from now on.
-		time.Sleep(time.Second)
+		time.Sleep(2 * time.Second)
 		startPut(t.Context(), client, "a").fails(t, pb.Reason_REASON_BUSY, Refused)
 	})
 }
