@@ -23,6 +23,7 @@ final class Admission {
     private int open;
     private int inFlight;
 
+    private volatile boolean isOverloaded;
     private long servedSinceTick;
     private long tickedAt;
     private double served;
@@ -41,7 +42,17 @@ final class Admission {
         // The first moments of a burst say little: the JVM compiles, and frames grow.
         boolean knowsRate = observedMs >= call.timeoutMs / 20.0;
         if (waiting < ALWAYS_ADMITTED || !knowsRate) return null;
-        return waiting * observedMs > served * call.timeoutMs / 2 ? TOO_SLOW : null;
+        if (waiting * observedMs <= served * call.timeoutMs / 2) return null;
+        isOverloaded = true;
+        return TOO_SLOW;
+    }
+
+    /**
+     * Repeats a refusal for the cluster's rate until the next tick, or is null. It needs no lock, so a flood of refusals
+     * does not hold up the calls that are being served.
+     */
+    Types.Error standingRefusal() {
+        return isOverloaded ? TOO_SLOW : null;
     }
 
     void opened(Call<?> call) {
@@ -83,6 +94,7 @@ final class Admission {
             forget(Math.min(1, (double) elapsedMs / RECENT_MS));
         }
         servedSinceTick = 0;
+        isOverloaded = false;
         tickedAt = now;
     }
 

@@ -29,6 +29,18 @@ class AdmissionTest {
     }
 
     @Test
+    void aRefusalForTheRateStandsUntilTheNextTick() {
+        open(Admission.ALWAYS_ADMITTED);
+        serveForASecond(100);
+        assertEquals(null, admission.standingRefusal());
+        var refusal = admission.refusal(call);
+        assertEquals("REASON_BUSY", refusal.getReason().name());
+        assertEquals(refusal, admission.standingRefusal());
+        admission.tick(1010, TIMEOUT_MS);
+        assertEquals(null, admission.standingRefusal());
+    }
+
+    @Test
     void whileTheRateIsUnknownOnlyTheQueueHasALimit() {
         assertEquals(Admission.WAITING_MAX, open(Integer.MAX_VALUE));
     }
