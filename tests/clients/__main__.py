@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import os
 import shutil
 import statistics
 import tempfile
@@ -31,6 +32,9 @@ WARM_UP_CALLS = 3000
 BURST_PUTS = 20_000
 FLOOD_S = 8
 VALUE = "v" * 256
+FLOOD_VALUE = "v" * 4096
+"""With small values, one core cannot make calls at ten times the cluster's rate."""
+FLOOD_KEYS = 2000
 
 missed: list[str] = []
 
@@ -110,8 +114,7 @@ def measure_cost(name: str, command: list[str], endpoint: str) -> None:
             report("cost", name, figure, "at most +10%", more <= 0.1)
 
 
-def measure_burst(name: str, driver: Driver) -> float:
-    """Returns the rate of the second burst, when the client has warmed up."""
+def measure_burst(name: str, driver: Driver) -> None:
     client = driver.connect(30_000, namespace="load")
     for which in ("first", "second"):
         began = time.perf_counter()
@@ -121,14 +124,23 @@ def measure_burst(name: str, driver: Driver) -> float:
             f"{which}: {found['succeeded']} of {BURST_PUTS} puts in {took_s:.1f} s {found['failed'] or ''}"
         )
         report("burst", name, figure, "all", found["succeeded"] == BURST_PUTS)
-    return BURST_PUTS / took_s
 
 
-def measure_flood(name: str, driver: Driver, peak: float) -> None:
+def peak_rate(client: Client) -> float:
+    """Of puts in bursts that the cluster serves in time, for as long as a flood lasts."""
+    began, succeeded = time.perf_counter(), 0
+    while time.perf_counter() < began + FLOOD_S:
+        succeeded += client("burst", count=FLOOD_KEYS, prefix="flood/", value=FLOOD_VALUE)["succeeded"]
+    return succeeded / (time.perf_counter() - began)
+
+
+def measure_flood(name: str, driver: Driver) -> None:
     """Offers ten times the peak rate, with the default timeout."""
     client = driver.connect(None, namespace="load")
+    peak_rate(client)  # until the nodes take snapshots, they are faster than they can stay
+    peak = peak_rate(client)
     found = client(
-        "flood", rate=int(10 * peak), seconds=FLOOD_S, prefix="burst/", value=VALUE, keys=BURST_PUTS
+        "flood", rate=int(10 * peak), seconds=FLOOD_S, prefix="flood/", value=FLOOD_VALUE, keys=FLOOD_KEYS
     )
     share = found["in_time"] / FLOOD_S / peak
     offered = (found["succeeded"] + sum(found["failed"].values())) / FLOOD_S / peak
@@ -146,13 +158,17 @@ def measure_flood(name: str, driver: Driver, peak: float) -> None:
 
 
 def measure_overload(home: Path, commands: dict[str, list[str]], *, with_flood: bool) -> None:
+    """Nodes and clients have half of the cores each, so that a flood does not take the CPU of the nodes."""
+    cores = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(0, cores[::2])
     with running(home) as cluster:
+        os.sched_setaffinity(0, cores[1::2] or cores)
         command(cluster, "namespace create load --hashed --shards 48 --timeout 60s")
         for name, words in commands.items():
             with Driver(words, cluster.endpoints) as driver:
-                peak = measure_burst(name, driver)
+                measure_burst(name, driver)
                 if with_flood and name in PACKAGES:
-                    measure_flood(name, driver, peak)
+                    measure_flood(name, driver)
 
 
 def main() -> None:
