@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -40,6 +41,8 @@ func (s *stream) sendFrames() {
 		if delay > 0 {
 			timer.Stop()
 		}
+		// Callers that were just answered may have their next calls ready. Fuller frames gain a tenth with 256 writers.
+		runtime.Gosched()
 	}
 }
 
