@@ -17,6 +17,9 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
+POSTPONED_MAX = 3
+"""So many stalls in a row put off an election."""
+
 
 class Timing(NamedTuple):
     """Election and heartbeat times, seconds.
@@ -47,6 +50,7 @@ class Election:
         self._supporters: set[int] = set()
         self.due_at = float("inf")
         self.timeouts = 0  # since a leader was heard
+        self._postponed = 0  # stalls since a leader was heard, or the timer was set
         self._patience = timing.timeout_max  # the latest random timeout
 
     def start(self, now: float, *, patience: float | None = None) -> None:
@@ -61,7 +65,7 @@ class Election:
     def heard_leader(self, now: float) -> None:
         """A message of the current leader arrived."""
         self._heard_at = now
-        self._asking_term = self.timeouts = 0
+        self._asking_term = self.timeouts = self._postponed = 0
         self.due_at = now + self._patience
 
     def lost_leader(self, now: float) -> None:
@@ -70,9 +74,15 @@ class Election:
         self.due_at = min(self.due_at, now + self._rng.random() * self._timing.lost_leader_jitter)
 
     def postpone(self, now: float) -> None:
-        """The loop stalled: the leader's messages may still be in a socket."""
+        """The loop stalled: the leader's messages may still be in a socket.
+
+        A node that is starved of CPU stalls in every turn, and must still come to an election.
+        """
+        self._postponed += 1
+        if self._postponed > POSTPONED_MAX:
+            return
         self.due_at = max(self.due_at, now + self._timing.heartbeat * (2 + self._rng.random() * 2))
-        if self._heard_at > float("-inf"):
+        if self._heard_at > float("-inf") and not self.timeouts:
             self._heard_at = max(self._heard_at, now - self._timing.timeout_min / 2)
 
     def hears_leader(self, now: float) -> bool:
@@ -117,6 +127,7 @@ class Election:
         return len(self._supporters) > len(self._members) // 2
 
     def _timeout(self) -> float:
+        self._postponed = 0
         low, high = self._timing.timeout_min, self._timing.timeout_max
         self._patience = low + (high - low) * self._rng.random()
         return self._patience
