@@ -84,10 +84,10 @@ LEASE_BUGS = (
         (
             Edit(
                 TRANSFER,
-                "            self.end(DeadlinePassed(",
+                '            self.end(DeadlinePassed("the follower',
                 "            if self._group.leadership is not None:\n"
                 "                self._group.leadership.may_lease = True\n"
-                "            self.end(DeadlinePassed(",
+                '            self.end(DeadlinePassed("the follower',
             ),
         ),
     ),

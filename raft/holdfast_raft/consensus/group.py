@@ -91,7 +91,7 @@ class Group:
         barrier, join_round, index_for: see `Barriers`.
         transfer: see `LeaderTransfer.start`.
         is_receiving: see `Replication`.
-        has_quorum, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
+        has_quorum, keeps_up, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
     """
 
     def __init__(
@@ -155,6 +155,7 @@ class Group:
         self.age_ms = self._freshness.age_ms
         self.is_recovering = self._freshness.is_recovering
         self.has_quorum = self._freshness.has_quorum
+        self.keeps_up = self._freshness.keeps_up
         self.note_age = self._freshness.note_age
         self.transfer = self._transfer.start
         self.is_receiving = self._replication.is_receiving
@@ -202,6 +203,21 @@ class Group:
         is_current = self.is_leader and engine.is_leader and engine.applied_index == engine.commit_index
         return is_current and leases.holds(self.id, self._others, self._led_since)
 
+    def refuses_entries(self) -> bool:
+        """Whether it is a follower that falls behind from now on, because its disk is of no use."""
+        return self.leadership is None and bool(self._node.disk.fault)
+
+    def has_given_up_lease(self) -> bool:
+        """Whether it still leads after a transfer, and so has no lease for the rest of its term."""
+        return self.leadership is not None and not (self.leadership.may_lease or self._transfer.under_way)
+
+    def renew_term(self) -> None:
+        """As the leader: starts an election for the next term. No transfer of this one counts there."""
+        self.wake()
+        self._candidacy.campaign(transfer=True)
+        self.update_role()
+        self._node.mark(self)
+
     def want_commits(self, for_s: float) -> None:
         """For so long, somebody waits for the state of this replica, also as a follower. At first: for ever.
 
@@ -219,7 +235,7 @@ class Group:
         if proposals.count >= PROPOSALS_IN_FLIGHT_MAX or proposals.size_bytes >= PROPOSED_BYTES_MAX:
             self._is_machine_waiting = True
             return False
-        return self.is_leader and not self._transfer.under_way
+        return self.is_leader and not self._transfer.holds_proposals
 
     def propose(
         self,
@@ -273,7 +289,7 @@ class Group:
             self._is_machine_waiting = True
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)
-        elif self._transfer.under_way:
+        elif self._transfer.holds_proposals:
             refusal = Busy("the leadership is being transferred", 20)
         elif not self.can_propose():
             refusal = Busy("too many proposals are waiting", 20)

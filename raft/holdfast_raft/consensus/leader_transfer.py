@@ -1,8 +1,9 @@
 """Transfers a group's leadership to a chosen follower (D28).
 
-The leader refuses new proposals until the follower has its whole log. It then asks the follower to start an
-election. Nothing changes before the follower wins that election, so a transfer is safe at any moment. At the
-deadline the leader accepts proposals again.
+The leader waits until the follower has what was committed at the start, so one that is far behind holds up no
+write. Then it refuses new proposals until the follower has its whole log, and asks it to start an election.
+Nothing changes before the follower wins that election, so a transfer is safe at any moment. At the deadline
+the leader accepts proposals again.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ from holdfast_raft.transport.messages import TimeoutNow
 
 
 class LeaderTransfer:
-    """One group's transfers, one at a time. under_way: proposals must be refused."""
+    """One group's transfers, one at a time. holds_proposals: they must be refused."""
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
         self._group = group
         self._node = node
-        self.under_way = False
+        self.under_way = self.holds_proposals = False
         self._done: Done | None = None
         self._deadline = 0.0
         self._target = 0
+        self._near_index = 0  # once the target has this entry, proposals are held
         self._asked = False  # the target was asked to start an election
 
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
@@ -33,6 +35,8 @@ class LeaderTransfer:
             return
         connected = [node for node in group.others() if self._node.is_connected(node)]
         target = group.leadership.most_caught_up(connected) if to_node is None else to_node
+        if self.under_way and target != self._target and self._is_target_silent():
+            self.end(DeadlinePassed(f"node {self._target} does not answer, and another transfer has begun"))
         if target == self._node.me:
             answer(done, target)
         elif target is None or target not in connected:
@@ -43,22 +47,33 @@ class LeaderTransfer:
         else:
             self._target, self._deadline, self._done, self._asked = target, deadline, done, False
             self.under_way = True
+            self._near_index = group.commit_index
+            self.holds_proposals = group.leadership.followers[target].match >= self._near_index
             group.wake()
             group.leadership.followers[target].hurry(self._node.clock.monotonic())
             self._node.mark(group)
+
+    def _is_target_silent(self) -> bool:
+        """A transfer over a broken link must not hold up the one that avoids the link."""
+        assert self._group.leadership is not None, "it leads"
+        heard_at = self._group.leadership.followers[self._target].heard_at
+        return self._node.clock.monotonic() - heard_at > self._node.timing.timeout_max
 
     def advance(self) -> None:
         """Asks the target to start an election once it has the whole log."""
         group = self._group
         if not self.under_way or self._asked or group.leadership is None:
             return
-        if group.leadership.followers[self._target].match == group.journal.last_index:
+        match = group.leadership.followers[self._target].match
+        self.holds_proposals = match >= self._near_index
+        if match == group.journal.last_index:
             group.leadership.may_lease = False
             self._asked = group.send(self._target, TimeoutNow())
 
     def end(self, outcome: int | RaftError) -> None:
         """Another node leads, or the transfer failed."""
-        done, self._done, self.under_way = self._done, None, False
+        done, self._done = self._done, None
+        self.under_way = self.holds_proposals = False
         if done is not None:
             self._node.mark(self._group)  # proposals may have waited
             answer(done, outcome)

@@ -4,12 +4,10 @@ Every job of the WAL's thread and of the file thread passes through here. An idl
 the sync of `committed`. What follows depends on how long one job has been running:
 
     LAGGING_AFTER   the node declines leaderships that are offered to it
-    SLOW_AFTER      it offers its leaderships to other nodes, and lets them go first in elections
+    SLOW_AFTER      it offers its leaderships (handover.py), and lets other nodes go first in elections
     STALLED_AFTER   the disk has a `fault`: the node takes no entries, until the job ends
 
 Invariants:
-- A leader never just steps down. It leads until a member with a prompt disk takes over, so a cluster whose
-  disks are all slow keeps its leaders, and so does a group of one.
 - What waits for the disk in memory is bounded: by BUFFERED_BYTES_MAX, and by the time until the fault.
 - Time in which the process did not run does not count against the disk.
 - No job starts while the disk is suspended. So nothing is acknowledged that went to a lost directory.
@@ -20,11 +18,8 @@ A job that fails is its owner's matter (wal_sync.py), and a full disk that of lo
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
 from functools import partial
 
-from holdfast_raft.consensus.group import Group
-from holdfast_raft.errors import DeadlinePassed, RaftError
 from holdfast_raft.platform.runner import Done, Job, RunJob, Runner
 from holdfast_raft.wal.wal import Wal
 
@@ -38,10 +33,6 @@ TRUSTED_AFTER = 10.0
 BUFFERED_BYTES_MAX = 32 << 20
 """Of records that wait behind a sync which has been running for BUSY_AFTER."""
 BUSY_AFTER = 0.25
-OFFER_WITHIN, OFFER_PAUSE, OFFER_GROWTH_MAX = 0.2, 1.5, 8
-"""Seconds for one member to take over, and between two rounds of offers. Writes wait during an offer, so the
-first is short. The n-th round has n times as much of both.
-"""
 
 _NEVER = float("-inf")
 
@@ -95,12 +86,8 @@ class DiskSupervisor:
         is_lagging, is_slow: see above. Both are true during a fault.
     """
 
-    def __init__(
-        self, wal: Wal, runner: Runner, groups: Mapping[int, Group], is_connected: Callable[[int], bool]
-    ) -> None:
+    def __init__(self, wal: Wal, runner: Runner) -> None:
         self._wal = wal
-        self._groups = groups
-        self._is_connected = is_connected
         self._syncs, self._files = _Thread(runner.on_wal_thread), _Thread(runner.on_file_thread)
         self.on_wal_thread: RunJob = self._syncs.run
         self.on_file_thread: RunJob = self._files.run
@@ -109,7 +96,6 @@ class DiskSupervisor:
         self.is_lagging = self.is_slow = False
         self._suspended = ""
         self._lagged_at = self._slow_at = _NEVER
-        self._offers, self._offer_at = 0, _NEVER
 
     def suspend(self, why: str) -> None:
         """Starts no job until `resume`. The node then behaves as if its disk hung."""
@@ -140,18 +126,14 @@ class DiskSupervisor:
         is_behind = self._syncs.waited >= BUSY_AFTER and self._wal.buffered_bytes > BUFFERED_BYTES_MAX
         behind = f"over {BUFFERED_BYTES_MAX >> 20} MiB wait for its disk" if is_behind else ""
         self.refusal = self.fault or behind
-        if self.is_slow and now >= self._offer_at:
-            self._offer_leaderships(now)
 
     def _stall(self) -> str:
         what = "a sync of the WAL" if self._syncs.waited >= STALLED_AFTER else "a write to the data directory"
         return f"the disk hangs: {what} has not ended within {STALLED_AFTER:g} s"
 
     def _set_slow(self, *, is_slow: bool) -> None:
-        if is_slow and not self.is_slow:
-            self._offers, self._offer_at = 0, _NEVER
-            if not self._suspended:
-                logger.warning("node.disk_slow: a write has taken %g s; others lead if they can", SLOW_AFTER)
+        if is_slow and not self.is_slow and not self._suspended:
+            logger.warning("node.disk_slow: a write has taken %g s; others lead if they can", SLOW_AFTER)
         self.is_slow = is_slow
 
     def _set_fault(self, fault: str) -> None:
@@ -160,22 +142,3 @@ class DiskSupervisor:
         elif self.fault and not fault:
             logger.info("node.disk_works: the node takes writes again")
         self.fault = fault
-
-    def _offer_leaderships(self, now: float) -> None:
-        self._offers = min(self._offers + 1, OFFER_GROWTH_MAX)
-        self._offer_at = now + self._offers * OFFER_PAUSE
-        for group in list(self._groups.values()):
-            others = [node for node in group.others() if self._is_connected(node)]
-            if group.is_leader and 2 * len(others) > len(group.members):  # this node's vote would be late
-                first = group.id % len(others)
-                self._offer(group, others[first:] + others[:first], now)
-
-    def _offer(self, group: Group, members: list[int], now: float) -> None:
-        """Asks one member after the other, because one whose disk lags too does not answer."""
-        deadline = now + self._offers * OFFER_WITHIN
-
-        def ended(outcome: int | RaftError) -> None:
-            if isinstance(outcome, DeadlinePassed) and members[1:] and self.is_slow:
-                self._offer(group, members[1:], deadline)
-
-        group.transfer(members[0], deadline, ended)

@@ -35,13 +35,14 @@ from holdfast_raft.node.copy_receiver import Copy
 from holdfast_raft.node.disk_room import DiskRoom
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.entry_rows import EntryRows
+from holdfast_raft.node.handover import Handover
 from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
+from holdfast_raft.node.peers import Peers
 from holdfast_raft.node.replicas import Replicas
 from holdfast_raft.node.sleep import Nap
 from holdfast_raft.node.wal_sync import WalSync
-from holdfast_raft.node.wall_clocks import ASK_EVERY
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import Runner
 from holdfast_raft.snapshots.files import SnapshotStore
@@ -111,12 +112,11 @@ class Driver:
         self.read_snapshot = self._replicas.read_snapshot
         self.stop_if_shortened = self._replicas.stop_if_shortened
         self._copies = Copies(self, wal, self._replicas)
-        self.disk = DiskSupervisor(wal, runner, self.groups, transport.is_connected)
+        self.disk = DiskSupervisor(wal, runner)
         self.files = self.disk.on_file_thread
         # Set by the owner; called within a turn.
         self.on_sync: Callable[[float], None] = lambda _seconds: None
         self.on_stall: Callable[[float], None] = lambda _seconds: None
-        self.on_silence: Callable[[], None] = lambda: None  # repeatedly, while all peers are overdue
         self.on_leadership: Callable[[bool], None] = lambda _leads: None
         self.on_data: Callable[[int, bytes], None] = lambda _node, _data: None
         self.fits_twice: Callable[[int], bool] = lambda _group: True
@@ -142,9 +142,8 @@ class Driver:
         )
         copies = self._copies.table
         self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
-        self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
-        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected, self.leases)
-        self._plan_first_tick(clock.monotonic())
+        self._retention = LogRetention(wal, self.room, with_closed, copies, self.disk.on_wal_thread)
+        self._begin_ticks(clock.monotonic())
         transport.attach(self)
 
     def _begin_without_marks(self) -> None:
@@ -153,9 +152,13 @@ class Driver:
         self._unsent: dict[int, GroupView] = {}  # to send entries
         self._unsynced: dict[int, GroupView] = {}  # to learn of the next sync
 
-    def _plan_first_tick(self, now: float) -> None:
+    def _begin_ticks(self, now: float) -> None:
+        self.peers = Peers(self.timing)
+        self._heartbeats = HeartbeatExchange(
+            self.groups, self.clock, self.post, self.is_connected, self.leases, self.peers
+        )
+        self._handover = Handover(self, self.groups, self.peers)
         self._next_tick = now
-        self._silent_ticks = 0
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
@@ -370,10 +373,6 @@ class Driver:
         """Sleeping groups whose state is proven to be less than that many seconds old."""
         return self._heartbeats.naps(within)
 
-    def is_cut_off(self) -> bool:
-        """Whether the messages of all peers are overdue by an election timeout. Own pauses do not count."""
-        return self._silent_ticks * self.timing.heartbeat > ASK_EVERY + self.timing.timeout_max
-
     def wall_offsets_ms(self) -> dict[int, float]:
         """The wall clocks of this node and its connected peers, each minus this node's `Clock.elapsed`."""
         walls = self._heartbeats.walls
@@ -384,7 +383,6 @@ class Driver:
     # ---- Receiver: what the transport reports --------------------------------------------------------
 
     def received(self, peer: int, message: PeerMessage) -> None:
-        self._silent_ticks = 0
         # Reads wait for a round and its reply. They need no turn, unless an earlier message waits for one.
         if not (self._inbox or self._in_turn or self._closed):
             if type(message) is ReadRound:
@@ -401,7 +399,7 @@ class Driver:
 
     def connected(self, peer: int) -> None:
         self._inbox = deque(item for item in self._inbox if item[0] != peer)
-        self._heartbeats.walls.connected(peer)
+        self._heartbeats.connected(peer)
         self.rounds.connections_changed()
         for group in list(self.groups.values()):  # callbacks may create or end replicas
             group.peer_connected(peer)
@@ -417,7 +415,7 @@ class Driver:
         self._heartbeats.disconnected(peer)
         if self._transport.is_connected(peer):  # again
             closed_by_peer = False
-            self._heartbeats.walls.connected(peer)
+            self._heartbeats.connected(peer)
         self._copies.disconnected(peer)
         self.rounds.connections_changed()
         for group in list(self.groups.values()):
@@ -558,9 +556,8 @@ class Driver:
 
     def _tick(self, now: float) -> None:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
-        self._silent_ticks += 1
-        if self._silent_ticks % 4 == 0 and self._silent_ticks * self.timing.heartbeat > ASK_EVERY:
-            self.on_silence()
+        self.peers.tick()
+        self._handover.tick(now, is_disk_full=self.room.is_full)
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)

@@ -5,8 +5,8 @@ leader. The reply lists the groups that accept it, and the term of those that do
 own send time echoed, from which it proves the age of its state (consensus/reads/staleness.py). Idle groups
 share the handling of their heartbeats (sleep.py).
 
-A reply also tells its sender's wall clock (wall_clocks.py). For that, a peer that follows none of this node's
-groups gets an empty heartbeat once a second.
+A reply also tells its sender's wall clock (wall_clocks.py) and its fitness to lead (peers.py). For that, a
+peer that follows none of this node's groups gets an empty heartbeat twice a second.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.reads.leases import PROMISE_S, Leases
+from holdfast_raft.node.peers import Peers
 from holdfast_raft.node.sleep import Nap, SleepingFollowers, SleepingLeaders
 from holdfast_raft.node.wall_clocks import WallClocks
 from holdfast_raft.platform.clock import Clock
@@ -36,12 +37,13 @@ class HeartbeatExchange:
 
     def __init__(
         self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool],
-        leases: Leases,
+        leases: Leases, peers: Peers,
     ) -> None:  # fmt: skip
         """groups: the node's replicas; changes to the mapping are seen."""
         self._groups = groups
         self._clock, self._leases = clock, leases
         self._post = post
+        self._peers = peers
         self._is_connected = is_connected
         self._since_ns = int(clock.monotonic() * 1e9) or 1
         self._last_reply_ns: dict[int, int] = {}  # peer -> its own send time of its last reply
@@ -98,6 +100,7 @@ class HeartbeatExchange:
         now_ns = int(now * 1e9)
         wanted = self._leases.ask(now_ns, now) if self._leases.wanted else None
         for peer, beats in columns.items():
+            self._peers.asked(peer)
             echo_ns = self._last_reply_ns.get(peer, 0)
             leased = filter(wanted.__contains__, beats[0]) if wanted else ()
             self._post(
@@ -122,6 +125,8 @@ class HeartbeatExchange:
         now = self._clock.monotonic()
         mine = self._since_ns <= message.echo_ns <= int(now * 1e9)
         echoed_at = message.echo_ns / 1e9 if mine else None
+        if mine:
+            self._peers.take_echo(peer, message.echo_ns)
         sleepers = self._followers[peer]
         sleepers.take(message, echoed_at, now)
         may_sleep = mine and self._ticks % SLEEP_EVERY == 0
@@ -147,11 +152,13 @@ class HeartbeatExchange:
         if message.leased:
             self._leases.promise(set(message.leased).intersection(accepted))
             promise_ms = int(1000 * PROMISE_S)
-        self._post(peer, HeartbeatReplies(*times, tuple(accepted), tuple(others), promise_ms), lsn)
+        fitness = self._peers.reached_nodes, self._peers.is_unfit
+        self._post(peer, HeartbeatReplies(*times, tuple(accepted), tuple(others), promise_ms, *fitness), lsn)
 
     def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
         """Takes the reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
+        self._peers.take_reply(peer, message)
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
         self.walls.take(peer, message.wall_ms, sent_at)
         accepted = set(message.accepted)
@@ -170,7 +177,12 @@ class HeartbeatExchange:
             if group is not None:
                 group.take_term(peer, term)
 
+    def connected(self, peer: int) -> None:
+        self.walls.connected(peer)
+        self._peers.answered(peer)
+
     def disconnected(self, peer: int) -> None:
         """Forgets its clocks: the next process may have others."""
         self._last_reply_ns.pop(peer, None)
         self.walls.disconnected(peer)
+        self._peers.disconnected(peer)

@@ -4,28 +4,21 @@
   Small rests of entries are copied to a newer segment. Freed segments are unlinked on the WAL's thread.
 - They are also asked before the disk has no more room for the WAL (disk_room.py), and so are the groups whose
   state has become much smaller than their snapshot.
-- On a full disk the node transfers its leaderships to nodes that may have room.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.copy_receiver import Copy
 from holdfast_raft.node.disk_room import DiskRoom
-from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.disk_errors import explain
+from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.wal.wal import Wal
 
 logger = logging.getLogger(__name__)
-
-TRANSFER_EVERY = 60.0
-"""Seconds between two transfers of one group: if all disks are full, no node is a better leader."""
-TRANSFER_WITHIN = 1.0
-
-WalThread = Callable[[Callable[[], object], Callable[[BaseException | None], None]], None]
 
 
 class LogRetention:
@@ -37,16 +30,13 @@ class LogRetention:
         room: DiskRoom,
         groups: Mapping[int, Group],
         copies: Mapping[int, Copy],
-        clock: Clock,
-        wal_thread: WalThread,
+        wal_thread: RunJob,
     ) -> None:
         self._wal = wal
         self._room = room
         self._groups = groups
         self._copies = copies
-        self._clock = clock
         self._wal_thread = wal_thread
-        self._transferred: dict[int, float] = {}  # group -> when
         self._was_full = False
         self._problem = ""  # of the last job on the WAL's thread
 
@@ -66,8 +56,6 @@ class LogRetention:
             if log is not None:
                 log.want_snapshot()
         self._log_change()
-        if room.is_full:
-            self._transfer_leaderships()
         return more
 
     def _log_change(self) -> None:
@@ -96,10 +84,3 @@ class LogRetention:
         else:
             command, _, term = log.journal[index - log.journal.base_index]
         return command, term
-
-    def _transfer_leaderships(self) -> None:
-        now = self._clock.monotonic()
-        for group in self._groups.values():
-            if group.is_leader and now >= self._transferred.get(group.id, float("-inf")) + TRANSFER_EVERY:
-                self._transferred[group.id] = now
-                group.transfer(None, now + TRANSFER_WITHIN, lambda _: None)

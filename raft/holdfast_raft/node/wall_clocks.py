@@ -19,7 +19,8 @@ from holdfast_raft.platform.clock import Clock
 
 AGING = 0.05
 """A known range counts as wider by this many seconds a second, so that new replies replace it."""
-ASK_EVERY = 1.0
+ASK_EVERY = 0.5
+"""The replies also show which peers this node reaches (peers.py)."""
 TICK_MS = 1.0
 """Wall clocks have whole milliseconds."""
 CLOSE_MS = 250.0
@@ -54,7 +55,7 @@ class WallClocks:
         self._ranges.pop(peer, None)
 
     def to_ask(self, now: float) -> list[int]:
-        """The peers that need a heartbeat: once a second all, otherwise those whose clock is not known."""
+        """The peers that need a heartbeat: every ASK_EVERY all, otherwise those whose clock is not known."""
         if now < self._ask_all_at:
             return [peer for peer in self._peers if peer not in self._ranges]
         self._ask_all_at = now + ASK_EVERY

@@ -121,6 +121,8 @@ def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> N
     replies = wire.heartbeat_replies
     replies.echo_ns, replies.sent_at_ns, replies.wall_ms = message[:3]
     replies.promise_ms = message.promise_ms
+    replies.reached_nodes = message.reached_nodes
+    replies.is_unfit = message.is_unfit
     replies.groups.extend(message.accepted)
     for group, term in message.others:
         replies.others.add(group=group, term=term)
@@ -231,7 +233,8 @@ def _read_appends_reply(wire: pb.AppendsReply) -> m.AppendsReply:
 def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:
     others = tuple([(other.group, other.term) for other in wire.others[:]])
     times = wire.echo_ns, wire.sent_at_ns, wire.wall_ms
-    return m.HeartbeatReplies(*times, tuple(wire.groups[:]), others, wire.promise_ms)
+    accepted = tuple(wire.groups[:])
+    return m.HeartbeatReplies(*times, accepted, others, wire.promise_ms, wire.reached_nodes, wire.is_unfit)
 
 
 def _plain_reader(kind: type[Any]) -> Callable[[Any], Any]:

@@ -238,7 +238,7 @@ class HeartbeatReplies(NamedTuple):
     """The answer to Heartbeats.
 
     accepted: groups that follow the leader. others: (group, higher term), or term 0 if there is no such
-    replica. promise_ms: for the accepted groups that have asked for it.
+    replica. promise_ms: for the accepted groups that have asked for it. The others: see peer.proto.
     """
 
     echo_ns: int
@@ -247,6 +247,8 @@ class HeartbeatReplies(NamedTuple):
     accepted: tuple[int, ...]
     others: tuple[tuple[int, int], ...]
     promise_ms: int = 0
+    reached_nodes: int = 0
+    is_unfit: bool = False
 
 
 class Appends(NamedTuple):

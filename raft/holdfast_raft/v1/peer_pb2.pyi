@@ -1020,12 +1020,18 @@ class HeartbeatReplies(_message.Message):
     GROUPS_FIELD_NUMBER: _builtins.int
     OTHERS_FIELD_NUMBER: _builtins.int
     PROMISE_MS_FIELD_NUMBER: _builtins.int
+    REACHED_NODES_FIELD_NUMBER: _builtins.int
+    IS_UNFIT_FIELD_NUMBER: _builtins.int
     echo_ns: _builtins.int
     """Heartbeats.sent_at_ns of the answered message."""
     sent_at_ns: _builtins.int
     wall_ms: _builtins.int
     promise_ms: _builtins.int
     """For so long the sender helps to elect no other leader of those of `groups` that asked for it."""
+    reached_nodes: _builtins.int
+    """How many nodes the sender reaches, with itself. 0: its release does not tell. It needs no feature level."""
+    is_unfit: _builtins.bool
+    """The sender's disk lags or is full, so it should be offered no leadership."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The groups that accept the receiver of this reply as their leader in its term."""
@@ -1043,10 +1049,12 @@ class HeartbeatReplies(_message.Message):
         groups: _abc.Iterable[_builtins.int] | None = ...,
         others: _abc.Iterable[Global___HigherTerm] | None = ...,
         promise_ms: _builtins.int = ...,
+        reached_nodes: _builtins.int = ...,
+        is_unfit: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_ns", b"echo_ns", "groups", b"groups", "others", b"others", "promise_ms", b"promise_ms", "sent_at_ns", b"sent_at_ns", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_ns", b"echo_ns", "groups", b"groups", "is_unfit", b"is_unfit", "others", b"others", "promise_ms", b"promise_ms", "reached_nodes", b"reached_nodes", "sent_at_ns", b"sent_at_ns", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

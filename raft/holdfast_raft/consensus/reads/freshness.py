@@ -41,6 +41,14 @@ class Freshness:
         age = self.contact.leadership_age(now)
         return age is not None and age <= self._timeout_max
 
+    def keeps_up(self) -> bool:
+        """Whether the state is proven to be younger than the longest election timeout.
+
+        A follower that does not keep up should not wait for an index: its leader can answer sooner.
+        """
+        age_ms = self.staleness_ms()
+        return age_ms is not None and age_ms <= 1000 * self._timeout_max
+
     def staleness_ms(self) -> int | None:
         """Proven upper bound of the applied state's age, in ms. None: there is no proof."""
         now = self._clock.monotonic()

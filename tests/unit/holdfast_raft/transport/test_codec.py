@@ -78,7 +78,7 @@ NODE_MESSAGES = {
         appends
     ),
     m.AppendsReply: st.builds(m.AppendsReply, st.lists(U64, min_size=8, max_size=8)),
-    m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS, U32),
+    m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS, U32, U32, st.booleans()),
     m.Commits: st.builds(m.Commits, U64, st.lists(st.tuples(U64, U64, U64), max_size=3).map(tuple)),
     m.ReadRound: st.builds(m.ReadRound, U64, rows(2), rows(2)),
     m.ReadRoundReply: st.builds(m.ReadRoundReply, U64, rows(1), rows(2), rows(3)),

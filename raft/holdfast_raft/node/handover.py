@@ -1,0 +1,103 @@
+"""Offers this node's leaderships to members that can serve them better, and renews a term without a lease.
+
+    its disk is slow or full     to any member whose disk is not
+    a link is broken             to a member that has reached more nodes than this one for BETTER_FOR
+
+Invariants:
+- A leader never just steps down. It leads until a member takes over, so a cluster whose disks are all slow
+  keeps its leaders, and so does a group of one.
+- A node that is down is missing for everybody, so it moves no leadership.
+- A leadership that moves for a link goes to a node that reaches more. So it does not move in a circle.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+
+from holdfast_raft.consensus.context import GroupContext
+from holdfast_raft.consensus.group import Group
+from holdfast_raft.errors import DeadlinePassed, RaftError
+from holdfast_raft.node.peers import Peers
+
+logger = logging.getLogger(__name__)
+
+BETTER_FOR = 1.0
+"""Seconds. Longer than the difference between the times at which two nodes notice that a third has ended."""
+OFFER_WITHIN, OFFER_PAUSE, OFFER_GROWTH_MAX = 0.2, 1.5, 8
+"""Seconds for one member to take over, and between two rounds of offers. Writes wait during an offer, so the
+first is short. The n-th round in a row has n times as much of both.
+"""
+RENEW_EVERY = 1.0
+
+
+class Handover:
+    """See the module docstring. The driver calls `tick`."""
+
+    def __init__(self, node: GroupContext, groups: Mapping[int, Group], peers: Peers) -> None:
+        self._node = node
+        self._groups = groups
+        self._peers = peers
+        self._better_since: dict[int, float] = {}  # the peers that reach more nodes
+        self._offered: dict[
+            int, tuple[int, float]
+        ] = {}  # by group: its rounds so far, and the time of the next
+        self._renew_at = float("-inf")
+
+    def tick(self, now: float, *, is_disk_full: bool) -> None:
+        peers = self._peers
+        peers.is_unfit = self._node.disk.is_lagging or is_disk_full
+        self._better_since = {
+            peer: self._better_since.get(peer, now)
+            for peer in peers.reached
+            if peers.reached_by(peer) > peers.reached_nodes
+        }
+        if self._node.disk.is_slow or is_disk_full:
+            self._offer_all(set(peers.reached), now, "its disk is slow or full")
+        elif better := {peer for peer, since in self._better_since.items() if now >= since + BETTER_FOR}:
+            self._offer_all(better, now, "others reach nodes that it does not")
+        else:
+            self._offered.clear()
+        if now >= self._renew_at and not peers.is_unfit:
+            self._renew_at = now + RENEW_EVERY
+            self._renew_terms()
+
+    def _offer_all(self, takers: set[int], now: float, why: str) -> None:
+        for group in list(self._groups.values()):
+            rounds, due_at = self._offered.get(group.id, (0, now))
+            if group.is_leader and now >= due_at and (members := self._candidates(group, takers)):
+                if not self._offered:
+                    logger.warning("node.hands_over: %s", why)
+                rounds = min(rounds + 1, OFFER_GROWTH_MAX)
+                self._offered[group.id] = rounds, now + rounds * OFFER_PAUSE
+                self._offer(group, members, now, rounds * OFFER_WITHIN)
+
+    def _candidates(self, group: Group, takers: set[int]) -> list[int]:
+        """The best first. Equal ones take turns, so that the groups are spread over them."""
+        peers = self._peers
+        members = [member for member in group.others() if member in takers and peers.may_lead(member)]
+        voters = len(peers.reached.intersection(group.others()))
+        if not self._node.disk.is_slow:  # or this node's vote would be late
+            voters += 1
+        if not members or 2 * voters <= len(group.members):
+            return []
+        first = group.id % len(members)
+        return sorted(members[first:] + members[:first], key=lambda member: -peers.reached_by(member))
+
+    def _offer(self, group: Group, members: list[int], now: float, within_s: float) -> None:
+        """Asks one member after the other, because one whose disk has begun to lag does not answer."""
+
+        def ended(outcome: int | RaftError) -> None:
+            if isinstance(outcome, DeadlinePassed) and members[1:] and group.id in self._offered:
+                self._offer(group, members[1:], now + within_s, within_s)
+
+        group.transfer(members[0], now + within_s, ended)
+
+    def _renew_terms(self) -> None:
+        """A failed transfer has ended the leases of its term. Waits until the votes would be quick."""
+        for number in sorted(self._node.leases.wanted):
+            group = self._groups.get(number)
+            if group is not None and group.has_given_up_lease():
+                voters = 1 + sum(map(self._peers.may_lead, group.others()))
+                if 2 * voters > len(group.members):
+                    group.renew_term()

@@ -1,0 +1,77 @@
+"""Which peers answer this node, and what they say about their own fitness to lead.
+
+A connection proves little: it stays open for seconds after a link has broken, and a link may work in one
+direction only. So a peer counts as reached while heartbeats make the round trip.
+
+Invariant: time is counted in ticks, so a pause of this process makes no peer silent.
+"""
+
+from __future__ import annotations
+
+from holdfast_raft.consensus.election import Timing
+from holdfast_raft.transport.messages import HeartbeatReplies
+
+
+class Peers:
+    """See the module docstring.
+
+    Attributes:
+        reached: the peers whose answers are not overdue by an election timeout.
+        is_unfit: what this node tells them about its disk. The driver sets it.
+    """
+
+    def __init__(self, timing: Timing) -> None:
+        self.reached: set[int] = set()
+        self.is_unfit = False
+        self._timing = timing
+        self._ticks = 0
+        self._silent_since: dict[int, int | None] = {}  # None: it owes no answer
+        self._replies: dict[int, HeartbeatReplies] = {}  # the latest of each connected peer
+        self._echoes: dict[int, int] = {}
+
+    @property
+    def reached_nodes(self) -> int:
+        """With this one."""
+        return 1 + len(self.reached)
+
+    def silent_s(self, peer: int) -> float:
+        """For how long the peer has owed an answer, or has had no connection."""
+        since = self._silent_since.get(peer, 0)
+        return 0.0 if since is None else (self._ticks - since) * self._timing.heartbeat
+
+    def reached_by(self, peer: int) -> int:
+        """How many nodes the peer says that it reaches. 0: not known."""
+        return self._replies[peer].reached_nodes if peer in self._replies else 0
+
+    def may_lead(self, peer: int) -> bool:
+        """Whether the peer is reached, and has not reported a disk that lags or is full."""
+        return peer in self.reached and not (peer in self._replies and self._replies[peer].is_unfit)
+
+    def tick(self) -> None:
+        self._ticks += 1
+        self.reached -= {peer for peer in self.reached if self.silent_s(peer) > self._timing.timeout_max}
+
+    def asked(self, peer: int) -> None:
+        """A heartbeat was sent to it."""
+        if self._silent_since.get(peer, 0) is None:
+            self._silent_since[peer] = self._ticks
+
+    def answered(self, peer: int) -> None:
+        """It has completed a round trip, such as a handshake."""
+        self._silent_since[peer] = None
+        self.reached.add(peer)
+
+    def take_reply(self, peer: int, reply: HeartbeatReplies) -> None:
+        self._replies[peer] = reply
+        self.answered(peer)
+
+    def take_echo(self, peer: int, echo_ns: int) -> None:
+        """Its heartbeats echo this node's latest reply. Unlike its own replies, they wait for no disk."""
+        if echo_ns != self._echoes.get(peer, 0):
+            self._echoes[peer] = echo_ns
+            self.answered(peer)
+
+    def disconnected(self, peer: int) -> None:
+        self.asked(peer)
+        self.reached.discard(peer)
+        self._replies.pop(peer, None)
