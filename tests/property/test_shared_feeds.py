@@ -43,7 +43,7 @@ class Node(Namespace):
         self.routing: Any = self
         self.now = asyncio.get_running_loop().time
         self.gate = SimpleNamespace(is_active=False, listeners=set(), is_in_doubt=bool)
-        self.is_cut_off = bool
+        self.unreachable = set()
         self.outboxes = Outboxes()
         self.feeds = feeds.Feeds(self.routing, self.serve)
         self.streams = 0

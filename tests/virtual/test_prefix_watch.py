@@ -137,7 +137,7 @@ async def test_a_frozen_replica_is_left_and_a_node_that_is_cut_off_sends_its_cli
     near = await AsyncPrefixClient().open(cluster.stubs(lonely)).catch_up()
     with paused(*(cluster.nodes[number] for number in others)):
         for watch in (near, far):
-            assert f"no changes of group {shard.group}" in await watch.end()
+            assert f"no majority of group {shard.group}" in await watch.end()
 
 
 @pytest.mark.parametrize("has_replica", [True, False])
@@ -163,7 +163,7 @@ async def test_a_node_that_hears_no_other_ends_its_watches(cluster, has_replica)
     async def check_end(reading):
         failure = await failure_of(asyncio.wait_for(reading, WITHIN_S))
         assert failure.code() is grpc.StatusCode.UNAVAILABLE
-        assert "hears no other node" in failure.details()
+        assert "reaches no majority" in failure.details()
 
     calls = [start() for start in starts]
     for call in calls:

@@ -237,15 +237,15 @@ async def test_a_node_that_hears_no_other_refuses_without_an_attempt(cluster):
     await cluster.verify()
 
     async def has_noticed():
-        return "hears no other" in (await error_of(stubs.get("n"))).message
+        return "reaches no majority" in (await error_of(stubs.get("n"))).message
 
     with paused(*cluster.others(1)):
         await until(has_noticed, "the node has noticed")
         problem = await error_of(call(cluster, add("n")))
         assert (problem.reason, problem.outcome) == (types.REASON_NO_QUORUM, types.OUTCOME_REFUSED)
-        assert "hears no other" in problem.message
+        assert "reaches no majority" in problem.message
         history = pb.HistoryRequest(key={"key_text": "n"})
-        assert "hears no other" in (await error_of(call(cluster, history))).message
+        assert "reaches no majority" in (await error_of(call(cluster, history))).message
         assert (await stubs.get("n", level="LEVEL_ANY")).item.value == b"1"
 
     await cluster.all_ready()

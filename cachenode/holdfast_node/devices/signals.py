@@ -15,11 +15,10 @@ from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import cache_pb2 as pb
 
-from holdfast_node.access.gate import Gate
 from holdfast_node.limits import WATCHES_PER_STREAM_MAX
-from holdfast_node.network.pacer import in_steps
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.watch_link import WatchLink, relay
@@ -27,9 +26,8 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBatch
 
 BEHIND_MS: Final = 3000
-"""A replica that cannot prove to be younger may be cut off. Its signals then fire every few seconds."""
+"""Another node that cannot prove to be younger is left. A node of release 0.4.0 would only go silent."""
 PROBE_S: Final = 5.0
-CUT_OFF_CHECK_S: Final = 0.5
 
 
 class Signal(asyncio.Event):
@@ -48,49 +46,35 @@ class Signals:
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
-        self._open: dict[Signal, None] = {}
-        self._timer: asyncio.TimerHandle | None = None
 
-    @contextlib.contextmanager
-    def open(self, namespace: str, key: bytes) -> Iterator[Signal]:
+    def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
         """The signal fires once it is in place. Raises HoldfastError."""
-        with self._at_a_replica(namespace, key) as signal:
-            if not self._open:
-                self._fire_if_cut_off(was_cut_off=False)
-            self._open[signal] = None
-            try:
-                yield signal
-            finally:
-                del self._open[signal]
-                if not self._open and self._timer is not None:
-                    self._timer.cancel()
-
-    def _fire_if_cut_off(self, *, was_cut_off: bool) -> None:
-        """The reads that follow are refused, so the devices go to another node."""
-        if (is_cut_off := self._context.is_cut_off()) and not was_cut_off:
-            in_steps(list(self._open), Signal.set)
-        again = partial(self._fire_if_cut_off, was_cut_off=is_cut_off)
-        self._timer = asyncio.get_running_loop().call_later(CUT_OFF_CHECK_S, again)
-
-    def _at_a_replica(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
         context, units = self._context, self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         found = context.routing.locate(namespace, place)
-        if not isinstance(found, HoldfastError):
-            return self._local(found, place)
-        if not found.shards:
-            raise found
-        if refusal := context.cut_off_refusal(found.shards[0]):
+        if isinstance(found, HoldfastError):
+            if not found.shards:
+                raise found
+            return self._at_another_node(found.shards[0]).open(namespace, key)
+        if found.lag.refusal() is not None:
+            with contextlib.suppress(HoldfastError):  # there is no better replica
+                return self._at_another_node(found.entry).open(namespace, key)
+        return self._local(found, place)
+
+    def _at_another_node(self, entry: MapEntry) -> _Remote:
+        """Raises HoldfastError."""
+        context = self._context
+        if refusal := context.cut_off_refusal(entry):
             raise refusal
-        nodes = [replica.node for replica in found.shards[0].replicas if context.is_connected(replica.node)]
+        nodes = [replica.node for replica in entry.replicas if context.is_connected(replica.node)]
         if not nodes:
             raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")
-        address = context.address_of(random.choice(nodes))
+        node = random.choice(nodes)
         self._remotes = [remote for remote in self._remotes if not remote.link.is_over]
-        remote = next((each for each in self._remotes if each.address == address and each.has_room), None)
+        remote = next((each for each in self._remotes if each.node == node and each.has_room), None)
         if remote is None:
-            self._remotes.append(remote := _Remote(address, self._forwarder, self._context.gate))
-        return remote.open(namespace, key)
+            self._remotes.append(remote := _Remote(node, self._forwarder, context))
+        return remote
 
     @contextlib.contextmanager
     def _local(self, shard: Shard, place: bytes) -> Iterator[Signal]:
@@ -100,7 +84,7 @@ class Signals:
             loop.call_soon(watcher.taken, part.size_bytes)
             if part.cancelled is not None:
                 signal.end()
-            elif part.events or (age_ms := shard.proven_age_ms()) is None or age_ms > BEHIND_MS:
+            elif part.events:
                 signal.set()
 
         keys = KeyRange(place, place + b"\0")
@@ -115,9 +99,9 @@ class Signals:
 class _Remote:
     """The signals that share one stream to another node. It ends with the last of them."""
 
-    def __init__(self, address: str, forwarder: Forwarder, gate: Gate) -> None:
-        self.address = address
-        self.link = WatchLink(partial(relay, forwarder, gate, address))
+    def __init__(self, node: int, forwarder: Forwarder, context: NodeContext) -> None:
+        self.node = node
+        self.link = WatchLink(partial(relay, forwarder, context, node))
         self._signals: dict[Signal, None] = {}
         self._unproven: set[Signal] = set()
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)

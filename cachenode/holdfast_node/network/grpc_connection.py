@@ -8,6 +8,7 @@ import math
 from operator import methodcaller
 from typing import Final, NamedTuple
 
+from holdfast._shared.protocol.wire import MAJORITY_METADATA
 from holdfast.errors import Reason, error
 
 from holdfast_node import limits
@@ -38,8 +39,9 @@ _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web,
 _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 _WITH, _IDEMPOTENCY, _NAMESPACE = WITH_KEY.encode(), IDEMPOTENCY_KEY.encode(), NAMESPACE_KEY.encode()
+_MAJORITY = MAJORITY_METADATA.encode()
 _OF_ONE_CALL: Final = frozenset((
-    _NODE, _FORWARDED, _NAMESPACE, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
+    _NODE, _FORWARDED, _NAMESPACE, _MAJORITY, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
 
 
@@ -195,6 +197,7 @@ class GrpcConnection:
     def _describe(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
         """Takes the headers that only some calls have."""
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
+        call.needs_majority = _MAJORITY in fields
         if b"traceparent" in fields:
             call.traceparent = fields[b"traceparent"][:64]
             call.tracestate = _joined(headers, b"tracestate") if b"tracestate" in fields else b""

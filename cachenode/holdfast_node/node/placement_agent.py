@@ -205,6 +205,7 @@ class PlacementAgent:
             self.memory,
             slices=tuple(each for shard in shards if shard.slices.units for each in shard.slices.reports()),
             machine=self.machine,
+            reached_nodes=self._driver.peers.reached_nodes,
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:

@@ -460,6 +460,7 @@ class PlacementController:
                 last.report.spare_cpu_percent,
                 last.report.memory,
                 last.report.machine,
+                last.report.reached_nodes,
             )
             for number, last in self.last_reports.items()
         }

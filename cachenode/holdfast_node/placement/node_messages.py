@@ -187,6 +187,7 @@ class Report(NamedTuple):
     slices: tuple[SliceReport, ...] = ()
     usage: tuple[Usage, ...] = ()
     machine: str = ""
+    reached_nodes: int = 0
 
 
 class SealOrder(NamedTuple):

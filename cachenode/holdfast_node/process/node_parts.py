@@ -75,6 +75,7 @@ from holdfast_node.recovery.service import RecoveryService
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.reachability import Reachability
 from holdfast_node.requests.stages import REPLICATE, Stages
 from holdfast_node.rollouts.service import RolloutsService
 from holdfast_node.rpc import convert, health_service, pages, reflection
@@ -103,6 +104,8 @@ log = logging.getLogger(__name__)
 
 AUDIT_S = 5.0
 """At shutdown: how long to wait for the last audit records."""
+SILENT_S = 1.5
+"""A peer that has not answered a heartbeat for so long counts as not connected."""
 TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
@@ -164,6 +167,10 @@ class NodeParts:
         self._metrics = Metrics(self._traffic, self._node)
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
+        others = partial(self._core.addresses.peers_of, config.node)
+        self._reachability = Reachability(
+            self._context, self._gateway.batches.links, self._driver.peers, others
+        )
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()
@@ -228,8 +235,7 @@ class NodeParts:
             now=self._clock.monotonic,
             wall_ms=self._clock.wall_ms,
             address_of=self._core.addresses.address,
-            is_connected=self._driver.is_connected,
-            is_cut_off=lambda: self._driver.is_cut_off() and not self._gateway.has_contact(),
+            is_connected=self._hears,
             feature_level=self._directory.active_level,
             incarnation=self._directory.cluster_incarnation,
             gate=self._gate,
@@ -237,11 +243,8 @@ class NodeParts:
             tracer=otlp.tracer_of(self.config.cluster_id, self.config.node, self._stack),
         )
 
-    def _probe_main_ports(self) -> None:
-        """If only the peer ports are out of reach, the node can still forward calls."""
-        for node in self._core.addresses.nodes() if self._context.is_formed else ():
-            if node.id != self.config.node and (address := self._context.address_of(node.id)):
-                self._gateway.probe(address)
+    def _hears(self, node: int) -> bool:
+        return self._driver.is_connected(node) and self._driver.peers.silent_s(node) < SILENT_S
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
@@ -315,10 +318,13 @@ class NodeParts:
         )
         self._directory.hints.disk = driver.disk
         driver.on_sync = self._traffic.wal_sync_seconds.add
-        driver.on_silence = self._probe_main_ports
-        driver.on_stall = self._traffic.loop_stall_seconds.add
+        driver.on_stall = self._note_stall
         self._stack.callback(driver.close)
         return driver
+
+    def _note_stall(self, seconds: float) -> None:
+        self._traffic.loop_stall_seconds.add(seconds)
+        self._node.starvation.note_stall(seconds)
 
     def _close_threads(self, runner: AsyncioRunner) -> None:
         """A disk that hangs must not keep the process from ending."""
@@ -347,6 +353,7 @@ class NodeParts:
             log.info("node.peer_moved node=%d address=%s", node, address)
             self._core.update_addresses()
         self._core.addresses.set_peer_address(node, peer_address)
+        self._reachability.forgive(node)
         self.peers_changed()
         self._callers.review_soon()
         self._loop.call_soon(self._access_sync.met, node)
@@ -416,7 +423,7 @@ class NodeParts:
         await self._open_peer_port()
         self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open))
         self._health = health.HealthReporter(self._node.health)
-        background = [self._health.run(), self._address_updates.run()]
+        background = [self._health.run(), self._address_updates.run(), self._reachability.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         background += [self._make_keeper().run(), self._namespaces.mark_counters()]
         background += self._machine.chores(self.config.data_dir)
@@ -484,14 +491,14 @@ class NodeParts:
         ]
         methods = guarded(methods, jobs.guards(), queues.guards())
         checks = health_service.methods(self._health, methods)
-        main_handlers = Handlers(context, config, methods + checks)
+        main_handlers = Handlers(context, config, methods + checks, leader.check_majority)
         device_handlers = Handlers(context, config, for_devices + checks)
         api = Api(main_handlers)
         for part in (gatherer, events, devices, recovery, main_handlers, device_handlers, api, self._server):
             self._stack.push_async_callback(part.close)
         site = Site(config.web_mode, self._gate, self._is_own_name, api)
         self._server.open(main_handlers, device_handlers, partial(self._cache.stream, is_direct=True), site)
-        self._server.share_while(lambda: bool(self._driver.groups) or not self._driver.is_cut_off())
+        self._server.share_while(lambda: bool(self._driver.groups) or bool(self._driver.peers.reached))
         if config.direct:
             host, _, port = config.advertise.rpartition(":")
             context.direct_address = f"{host}:{config.direct_port or port}"

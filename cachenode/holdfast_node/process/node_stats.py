@@ -38,6 +38,7 @@ from holdfast_node.jobs.listing import job_samples
 from holdfast_node.monitoring import memory
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
+from holdfast_node.monitoring.starvation import Starvation
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
@@ -108,6 +109,7 @@ class NodeStats:
         self._replica_facts = NapCache(self._facts_of)
         self.differences = Differences(directory)
         self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
+        self.starvation = Starvation(driver.clock.monotonic, system.process_cpu)
         self.closing = False
         self._logged: list[str] = []
         self._had_rights = gate.enabled
@@ -151,6 +153,7 @@ class NodeStats:
     def own_problems(self) -> Mapping[str, str]:
         found = {"disk-full": self._disk_shortages(), **self._warnings()}
         found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
+        found["node-starved"] = self.starvation.problems()
         found["node-crashing"] = self._diary.problems()
         found |= session_table_problems(self._config.node, self._core.routing.local_shards())
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}

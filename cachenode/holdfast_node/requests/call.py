@@ -93,6 +93,7 @@ class Call:
         deadline: when a unary call must have its answer, in monotonic seconds.
         is_forwarded: another node has forwarded it, so it is not forwarded again.
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
+        needs_majority: it has the header `holdfast-majority`, so a node outside the majority refuses it.
         stream: of a streaming method.
         was_tried: an attempt has failed on the short path of gets, or as a row of columns.
         waits_since: `began`, or earlier if it is a step of a call that has waited before.
@@ -112,6 +113,7 @@ class Call:
         "is_over",
         "is_repeated",
         "metadata",
+        "needs_majority",
         "spans",
         "stream",
         "timeout_s",
@@ -130,7 +132,7 @@ class Call:
         if allowed_s > _MAX_S:  # noqa: PLR1730 - min() costs more, and this is a hot path
             allowed_s = _MAX_S
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
-        self.is_forwarded = self.is_repeated = self.was_tried = self.is_over = False
+        self.is_forwarded = self.is_repeated = self.was_tried = self.is_over = self.needs_majority = False
         self.traceparent = self.tracestate = b""
         self.metadata: Metadata | None = None
         self.clearance: Clearance | None = None

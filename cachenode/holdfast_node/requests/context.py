@@ -15,9 +15,10 @@ from holdfast.units import HASH_BYTES
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import AccessTable
+from holdfast_node.listeners import Listeners
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.placement.cluster import START_OR_RECOVER
+from holdfast_node.placement.cluster import START_OR_RECOVER, ids
 from holdfast_node.quotas.tenants.tenants import Tenant, Tenants
 from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests.caller import Caller, Credentials
@@ -43,8 +44,9 @@ class NodeContext:
         now: monotonic seconds; all deadlines use this clock.
         wall_ms: wall clock in ms, used only for groups that have no clock of their own yet.
         address_of: the gRPC address of a node; empty if unknown.
-        is_connected: whether this node has a connection to the given node.
-        is_cut_off: whether it hears no other node, on any port.
+        is_connected: whether the given node answers on the connection between the two.
+        unreachable: the nodes that calls cannot be forwarded to; see reachability.py.
+        loss_listeners: called when there are more of those.
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
@@ -68,7 +70,8 @@ class NodeContext:
     address_of: Callable[[int], str]
     closing: bool = False
     is_connected: Callable[[int], bool] = lambda _: True
-    is_cut_off: Callable[[], bool] = lambda: False
+    unreachable: set[int] = field(default_factory=set)
+    loss_listeners: Listeners = field(default_factory=Listeners)
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
     stored: tuple[tuple[str, bytes], ...] = ()
@@ -89,11 +92,17 @@ class NodeContext:
         self.tenants = Tenants(self.now, lambda name: self.routing.map.at(name, b"") is not None)
 
     def cut_off_refusal(self, entry: MapEntry) -> HoldfastError | None:
-        """The error if this node hears no other, and the shard needs one."""
-        if self.is_cut_off() and any(replica.node != self.node for replica in entry.replicas):
-            message = f"node {self.node} hears no other node: call another one, or start those that are down"
-            return error(Reason.NO_QUORUM, message)
-        return None
+        """The error if this node cannot reach a majority of the group's replicas."""
+        if not self.unreachable:
+            return None
+        missing = sorted(replica.node for replica in entry.replicas if replica.node in self.unreachable)
+        if 2 * len(missing) < len(entry.replicas):
+            return None
+        return error(
+            Reason.NO_QUORUM,
+            f"node {self.node} reaches no majority of group {entry.group}, because it cannot reach"
+            f" {ids(missing)}: call another node, or start those that are down",
+        )
 
     def check_watch(self, watches: Watches, namespace: str, *, resumes: bool) -> None:
         """Raises BUSY if the namespace may not have another watch."""

@@ -12,7 +12,8 @@ Invariants:
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome, unless it has an idempotency key.
 - The writes of a run take effect in their order (write_run.py). Other requests have none.
-- A node that is cut off makes only one attempt, at its own replica, and only for reads that need no leader.
+- No request waits for a node that is unreachable (reachability.py), even if that node leads. Without a
+  majority of its shard, only a read that needs no leader has attempts, one at each replica.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out.
 """
@@ -75,8 +76,6 @@ class Gateway:
         self.session = identities.OwnSession()
         self.batches = Batches(context, channels, self.session, self)
         self.choice = ReplicaChoice(context, self.batches.links.is_unresponsive)
-        self.probe = self.batches.links.probe
-        self.has_contact = self.batches.links.has_contact
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._executor = Executor(context)
@@ -129,7 +128,7 @@ class Gateway:
         self.session.take(len(parts))
         self._executor.check(call.caller, namespace, whole.op)
         tenant, who = whole.tenant, call.caller.batch_key(namespace)
-        (starts, shards), is_cut_off = context.routing.row(namespace), context.is_cut_off()
+        starts, shards = context.routing.row(namespace)
         ends = [end for end, _, _ in parts]
         made = divided(asked.operation, whole.op, ends) if len(parts) > 1 else ((whole.data, whole.op),)
         for (_, call, done), (data, op) in zip(parts, made, strict=True):
@@ -142,7 +141,7 @@ class Gateway:
             shard = shards[bisect_right(starts, op.many.keys[0]) - 1]
             if tenant.queue.is_needed:
                 self._enqueue(request)
-            elif shard is None or is_cut_off:
+            elif shard is None or context.unreachable:
                 self._attempt_first(request)
             else:
                 request.entry = shard.entry
@@ -344,8 +343,8 @@ class Gateway:
         asked = request.asked
         self._executor.check(caller, asked.namespace, request.op)
         shard = self._locate(request)
-        if context.is_cut_off():
-            self._check_alone(request, shard)
+        if context.unreachable:
+            self._check_reach(request, shard)
         address = self.choice.next_address(request, shard)
         if self._may_stamp(request):
             left_ms = request.left_ms(context.now())
@@ -361,14 +360,17 @@ class Gateway:
         if request.call.spans:
             self._times.start_spans(request, batch)
 
-    def _check_alone(self, request: Request, shard: Shard | None) -> None:
-        """Raises NO_QUORUM if the request needs another node."""
-        needs_leader = request.is_write or request.op.level == Level.LINEARIZABLE
-        may_be_local = shard is not None and not needs_leader
-        if (request.attempts or not may_be_local) and (
-            refusal := self._context.cut_off_refusal(request.entry)
-        ):
-            raise refusal
+    def _check_reach(self, request: Request, shard: Shard | None) -> None:
+        """Raises NO_QUORUM if the request needs a node that is unreachable."""
+        context = self._context
+        if refusal := context.cut_off_refusal(request.entry):
+            needs_leader = request.is_write or request.op.level == Level.LINEARIZABLE
+            if needs_leader or not self.choice.untried(request, shard):
+                raise refusal
+        last = request.attempts and request.attempts.last
+        if last and last.leader and last.leader in map(context.address_of, context.unreachable):
+            message = f"node {context.node} cannot reach the leader at {last.leader}: call another node"
+            raise error(Reason.NO_QUORUM, message)
 
     def _locate(self, request: Request) -> Shard | None:
         """Sets the request's map entry, and returns the local replica. Raises the final error."""

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import math
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
@@ -32,7 +31,6 @@ BACKLOG_S: Final = 0.3
 """After this time without a welcome, waiting frames go to another node."""
 UNRESPONSIVE_S: Final = 1.0
 """How long a node counts as unresponsive after it did not answer."""
-CONTACT_S: Final = 1.5
 
 
 def _traces_of(batch: RequestBatch) -> list[bytes]:
@@ -61,7 +59,8 @@ class PeerLinks:
         self._failed_at: dict[str, float] = {}  # by address, until the node answers again
         self._given_up: dict[str, PeerLiveness] = {}  # by address, until the next link
         self._is_closed = False
-        self.heard_at = -math.inf
+        self.contacted: set[str] = set()  # the addresses that have sent something since `take_contact`
+        self.on_welcome: Callable[[int], None] = lambda _node: None
 
     def send(self, batch: RequestBatch, session: bytes = b"") -> None:
         """Sends a batch to its address. session: of the link; by default the node's own."""
@@ -82,13 +81,19 @@ class PeerLinks:
         return link
 
     def probe(self, address: str) -> None:
-        """Asks a node for a sign of life, for `has_contact`."""
+        """Asks a node for a sign of life, for `take_contact`."""
         if not self._is_closed:
             (self._links.get((address, self.session)) or self._open(address, self.session)).probe()
 
-    def has_contact(self) -> bool:
-        """Whether any node has sent something lately."""
-        return self.now() < self.heard_at + CONTACT_S
+    def take_contact(self, address: str) -> bool:
+        """Whether the node at this address has sent something since the last call."""
+        has_contact = address in self.contacted
+        self.contacted.discard(address)
+        return has_contact
+
+    def has_failed(self, address: str) -> bool:
+        """Whether the node at this address has not answered since it last failed to."""
+        return address in self._failed_at
 
     def is_unresponsive(self, address: str) -> bool:
         """Whether the node at this address has failed to answer a moment ago."""
@@ -170,7 +175,8 @@ class PeerLink(Link):
 
     def _on_welcome(self, welcome: Any) -> None:
         owner = self._owner
-        owner.heard_at = owner.now()
+        owner.contacted.add(self.address)
+        owner.on_welcome(self.node)
         owner.note_answer(self.address, has_answered=True)
         for stamp in welcome.stamps:
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
@@ -184,8 +190,8 @@ class PeerLink(Link):
 
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         owner = self._owner
-        owner.heard_at = owner.now()
-        now_ms = 1000 * owner.heard_at
+        owner.contacted.add(self.address)
+        now_ms = 1000 * owner.now()
         is_large = size_bytes > limits.UNARY_FREE_BYTES
         for answers in response.answers:
             batch = self._sent.get(tag) if (tag := answers.tag) else self._untagged(answers)

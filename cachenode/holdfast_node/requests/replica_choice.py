@@ -5,7 +5,7 @@ kept in the request: `tried`, `hint` and `moved_to`.
 
 Invariants:
 - A call that another node has forwarded is not forwarded again.
-- A node that has just failed to answer is left out, unless there is no other.
+- A node that has just failed to answer is left out, unless there is no other. An unreachable one always is.
 
 All this is only a hint: a wrong choice costs a redirect, never a wrong answer. Sends nothing and reads no
 clock.
@@ -68,7 +68,7 @@ class ReplicaChoice:
         if not leader or leader == context.node or not context.is_connected(leader):
             return LOCAL
         address = context.address_of(leader)
-        return LOCAL if self._is_unresponsive(address) else address
+        return LOCAL if leader in context.unreachable or self._is_unresponsive(address) else address
 
     def best_replica(self, entry: MapEntry) -> str:
         """The address for a first attempt at a shard that has no replica here."""
@@ -85,7 +85,9 @@ class ReplicaChoice:
         if shard is not None:
             known.append(LOCAL)
         leader = entry.leader if shard is None else shard.leader
-        others = [replica.node for replica in entry.replicas if replica.node != context.node]
+        others = [
+            node for node, _ in entry.replicas if node != context.node and node not in context.unreachable
+        ]
         addresses = [context.address_of(n) or entry.address_of(n) for n in ranked(context, others, leader)]
         known += filter(None, addresses)
         alive = [address for address in known if not self._is_unresponsive(address)]

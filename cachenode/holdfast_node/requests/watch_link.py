@@ -19,9 +19,9 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
-from holdfast_node.access.gate import Gate
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Stream
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import error_message
 
 _ACCESS_VERSION_TAG = pb.WatchResponse(access_version=1).SerializeToString()[:1]
@@ -30,13 +30,19 @@ Serve = Callable[[Stream], Awaitable[None]]
 """Answers the requests of a stream until it breaks."""
 
 
-async def relay(forwarder: Forwarder, gate: Gate, address: str, stream: Stream) -> None:
-    """Lets another node serve the stream.
+async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: Stream) -> None:
+    """Lets another node serve the stream, until that node cannot be reached.
 
     This node calls for itself, and checks the rights of its callers. So the stream pauses while the
     other node has newer rights.
     """
-    call = forwarder.channel(address).stream(wire.WATCH, forwarder.metadata())
+    call = forwarder.channel(context.address_of(node)).stream(wire.WATCH, forwarder.metadata())
+    relaying = asyncio.current_task()
+    assert relaying is not None, "it is a coroutine"
+
+    def end_if_unreachable() -> None:
+        if node in context.unreachable:
+            relaying.cancel()
 
     async def send_requests() -> None:
         with contextlib.suppress(TransportError):  # the reader sees it too
@@ -44,14 +50,16 @@ async def relay(forwarder: Forwarder, gate: Gate, address: str, stream: Stream) 
                 await call.write(await stream.read())
 
     sender = asyncio.create_task(send_requests())
+    context.loss_listeners.add(end_if_unreachable)
     try:
         with contextlib.suppress(TransportError):
             while (data := await call.read()) is not EOF:
                 if data.startswith(_ACCESS_VERSION_TAG):
-                    await gate.reached(pb.WatchResponse.FromString(data).access_version)
+                    await context.gate.reached(pb.WatchResponse.FromString(data).access_version)
                 else:
                     await stream.write(data)
     finally:
+        context.loss_listeners.discard(end_if_unreachable)
         sender.cancel()
         call.cancel()
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any
 
@@ -36,8 +36,16 @@ OURS = "/holdfast.v1."
 class Handlers:
     """The methods of one port."""
 
-    def __init__(self, context: NodeContext, config: Config, methods: Iterable[Method]) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        config: Config,
+        methods: Iterable[Method],
+        check_majority: Callable[[], None] = lambda: None,
+    ) -> None:
+        """check_majority: raises HoldfastError if this node is outside the majority."""
         self._context = context
+        self._check_majority = check_majority
         self._gate = context.gate
         self._methods = {method.path.encode(): method for method in methods}
         self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
@@ -137,6 +145,8 @@ class Handlers:
 
     async def _serve(self, method: Method, data: bytes, call: Call) -> None:
         try:
+            if call.needs_majority:
+                self._check_majority()
             if self._gate.is_in_doubt() and self._needs_sure_rights(method, call):
                 await self._gate.settled()
             if call.is_forwarded and self._gate.revoked and call.caller.is_node:

@@ -94,7 +94,7 @@ class WatchService:
             caller = context.caller(Credentials(is_local=True))
             await WatchStream(context, caller, stream, self._published, counts=False).run()
         else:
-            await relay(self._forwarder, context.gate, context.address_of(node), stream)
+            await relay(self._forwarder, context, node, stream)
 
 
 class _Published:
@@ -266,6 +266,8 @@ class WatchStream:
         shard = routing.locate_range(namespace, places)
         if isinstance(shard, HoldfastError):
             raise shard
+        if (behind := shard.lag.refusal()) is not None and behind.reason is Reason.LAGGING:
+            raise behind
         if start.or_snapshot:
             shard.check_complete()
         point = self._point_of(start, shard)

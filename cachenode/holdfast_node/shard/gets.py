@@ -97,7 +97,7 @@ class Gets:
             ready(self)
         elif not group.is_leader:
             self.deadline = patience_until(now, deadline)
-            if group.has_quorum():
+            if group.keeps_up():
                 group.join_round(self)
             else:
                 self.done(_UNPROVEN)

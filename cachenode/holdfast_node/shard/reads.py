@@ -8,7 +8,7 @@ Every read goes through these steps. Only step 2 depends on the level.
    - LINEARIZABLE: until a read round has confirmed the leader, and then until the index of that round is
      applied. A leader with a lease needs neither. If the time of one of its keys is over, also until an entry
      is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
-     A follower waits only briefly, and then names the leader.
+     A follower waits only briefly, and then names the leader. One that does not keep up does so at once.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica. A leader that is behind the token reads LINEARIZABLE, so a false token costs only time.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes
@@ -209,7 +209,8 @@ class Reads:
             self.lease_reads += 1
             self._confirmed(read, read.deadline, group.applied_index)
         elif level is Level.LINEARIZABLE:
-            if not group.is_leader and group.leader != self._shard.node and not group.has_quorum():
+            is_follower = not group.is_leader and group.leader != self._shard.node
+            if is_follower and not (group.keeps_up() if ops else group.has_quorum()):
                 done(self.circuit.refusal())
                 return
             self._under_way.add(read)
@@ -313,6 +314,9 @@ class Reads:
             needed = max((e.index for e in token.entries if e.group == self._entry.group), default=0)
         if self._group.applied_index >= needed:
             self._ready(read)
+            return
+        if not self._group.keeps_up():
+            self.refuse(read, self._lagging(needed))
             return
         self._under_way.add(read)
         patience = patience_until(self._clock.monotonic(), read.deadline)

@@ -7,8 +7,8 @@ A watch goes through these states:
 3. Live: when nothing is left to replay, the watcher joins the index in the same synchronous call, so that no
    event is missed. From then on `publish` sends it the events of every applied entry. An event is encoded
    once for all watchers.
-4. It ends when its owner cancels it, when the receiver is too slow (BUSY), or when the shard is sealed or
-   stops. The last batch carries the resume point.
+4. It ends when its owner cancels it, when the receiver is too slow (BUSY), when the replica is behind
+   (lag.py), or when the shard is sealed or stops. The last batch carries the resume point.
 
 Invariants:
 - A watcher receives revisions in increasing order, each complete in one batch, none twice and none left out.
@@ -38,6 +38,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import islice
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -70,6 +71,8 @@ MARK_EVERY = 5.0
 MARK_TICK = 0.25
 MARKS_A_TICK = 5000
 RETRY_AFTER_MS = 1000
+# Watchers that come to a replica which is behind leave at this pace, because in an outage they all return.
+LATE_ENDS_A_TICK = 10
 
 assert MARKS_A_TICK * MARK_EVERY / MARK_TICK >= limits.WATCHERS_PER_NODE_MAX, "every watcher gets its marks"
 
@@ -96,6 +99,7 @@ class WatchHub:
         self._marks: deque[tuple[float, Watcher]] = deque()  # when each watcher is due for a progress mark
         self._closed: HoldfastError | None = None
         self._replayed = 0  # bytes in this turn
+        self._ticks_behind = 0  # in a row
 
     def __len__(self) -> int:
         return len(self._all)
@@ -266,11 +270,14 @@ class WatchHub:
         if self._replaying:
             self._source.request_turn()
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, behind: HoldfastError | None = None) -> None:
         """Sends progress marks to idle watchers: empty batches with a new resume point.
 
-        Call every MARK_TICK seconds.
+        Call every MARK_TICK seconds. behind: why the live watchers should go to another replica.
         """
+        self._ticks_behind = self._ticks_behind + 1 if behind is not None else 0
+        if behind is not None and self._ticks_behind > 1:  # after a pause, heartbeats may be unread
+            self._send_away(behind)
         revision = self._source.revision
         for _ in range(MARKS_A_TICK):
             if not self._marks or self._marks[0][0] > now:
@@ -282,6 +289,13 @@ class WatchHub:
             if watcher.live and not watcher.pending_bytes and watcher.cursor < revision:
                 watcher.cursor = revision
                 self._deliver(watcher, [], revision)
+
+    def _send_away(self, why: HoldfastError) -> None:
+        """A snapshot is completed first: this may be the last replica that is up."""
+        live = (watcher for watcher in self._all if watcher.live)
+        for watcher in list(live if self._ticks_behind == 2 else islice(live, LATE_ENDS_A_TICK)):
+            watcher.cursor = max(watcher.cursor, self._source.revision)
+            self._end(watcher, why)
 
     def reinstalled(self) -> None:
         """A snapshot has replaced the state: live watchers replay its history from their position."""

@@ -165,6 +165,7 @@ class Report(_message.Message):
     SLICES_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
+    REACHED_NODES_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -180,6 +181,8 @@ class Report(_message.Message):
     """
     machine: _builtins.str
     """Equal for the nodes under one running kernel, in whatever container. Empty: unknown. It needs no feature level."""
+    reached_nodes: _builtins.int
+    """How many nodes it reaches, with itself. 0: unknown. It needs no feature level."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
@@ -212,10 +215,11 @@ class Report(_message.Message):
         slices: _abc.Iterable[Global___SliceReport] | None = ...,
         usage: _abc.Iterable[Global___Usage] | None = ...,
         machine: _builtins.str = ...,
+        reached_nodes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "reached_nodes", b"reached_nodes", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015

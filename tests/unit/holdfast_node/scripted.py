@@ -102,6 +102,7 @@ class Group:
         self.stopped = ""
         self.asleep: object = None
         self.quorum = True
+        self.is_behind = False
         self.recovering = False
         self.known_age_ms: int | None = 5
         self.window = 1000
@@ -211,6 +212,12 @@ class Group:
 
     def is_recovering(self) -> bool:
         return self.recovering
+
+    def keeps_up(self) -> bool:
+        return self.quorum and not self.is_behind
+
+    def refuses_entries(self) -> bool:
+        return False
 
     def has_quorum(self) -> bool:
         return self.quorum

@@ -220,8 +220,11 @@ def balance_leaders(cluster: ProjectedCluster) -> None:
 
 
 def _leads(cluster: ProjectedCluster) -> tuple[dict[int, int], dict[int, float]]:
-    """How many shards each participant leads, and how many it should lead. Its disk may rule a node out."""
-    participants = [node for node in cluster.participants() if not cluster.loads.node(node.id).disk_full]
+    """How many shards each participant leads, and how many it should lead, apart from unfit ones."""
+    unfit = cluster.loads.with_broken_links() | {
+        n for n, load in cluster.loads.nodes.items() if load.disk_full
+    }
+    participants = [node for node in cluster.participants() if node.id not in unfit]
     leads = {node.id: 0 for node in participants}
     replicas = dict.fromkeys(leads, 0)
     for shard in cluster.shards.values():

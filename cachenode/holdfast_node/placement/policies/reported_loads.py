@@ -34,6 +34,7 @@ class NodeLoad(NamedTuple):
         spare_cpu_percent: how much more of a core it could get; None: it does not report that.
         memory: its limit is 0 if it does not report that.
         machine: equal for the nodes under one running kernel; '': unknown.
+        reached_nodes: how many nodes it reaches, with itself; 0: unknown.
     """
 
     heard_ms_ago: int = 0
@@ -44,6 +45,7 @@ class NodeLoad(NamedTuple):
     spare_cpu_percent: int | None = None
     memory: MemoryReport = MemoryReport()
     machine: str = ""
+    reached_nodes: int = 0
 
     @property
     def is_up(self) -> bool:
@@ -97,6 +99,12 @@ class Loads(NamedTuple):
         """Those of `shards` whose leader still reports. The planner also goes by the last of a dead one."""
         heard = {number for number, node in self.nodes.items() if not node.is_outdated}
         return {group: load for group, load in self.shards.items() if load.leader in heard}
+
+    def with_broken_links(self) -> set[int]:
+        """The nodes that reach fewer nodes than another one does. They would hand a leadership back."""
+        reached = {number: node.reached_nodes for number, node in self.nodes.items() if not node.is_outdated}
+        most = max(reached.values(), default=0)
+        return {number for number, count in reached.items() if 0 < count < most}
 
     def lacks_majority(self, replicas: Sequence[int]) -> bool:
         """Whether too many of these nodes are down. The last report of a dead leader cannot show that."""

@@ -161,7 +161,7 @@ class CallGets(ABC):
     def _admit(self, asking: Asking, rows: list[Get]) -> None:
         context, namespace, first = self._context, asking.namespace, rows[0].call
         readable = first.caller.readable(namespace) if context.gate.is_active else (b"",)
-        if not readable or context.closing or context.is_cut_off():
+        if not readable or context.closing:
             self._pass_all_on(rows)
             return
         tenant = context.tenants.of(namespace)

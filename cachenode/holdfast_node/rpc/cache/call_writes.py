@@ -103,7 +103,7 @@ class CallWrites:
         is_early = group.session == IDEMPOTENT and context.feature_level < IDEMPOTENCY_LEVEL
         # The audit log names the connection of each write, and a group has those of many.
         is_audited = gate.is_active and gate.settings_of(group.namespace).audit_writes
-        if is_early or is_audited or context.closing or context.is_cut_off():
+        if is_early or is_audited or context.closing:
             _pass_on(writes)
             writes.clear()
         elif gate.is_active:

@@ -45,8 +45,8 @@ class HistoryCalls:
             except HoldfastError as problem:
                 is_changing = bool(problem.shards)
                 step = attempts.failed(problem, self._context.now(), random.random(), is_changing=is_changing)
-                is_alone = problem.reason is Reason.NO_QUORUM and self._context.is_cut_off()
-                if isinstance(step, retry.GiveUp) or call.is_forwarded or is_alone:
+                is_cut_off = problem.reason is Reason.NO_QUORUM and self._context.unreachable
+                if isinstance(step, retry.GiveUp) or call.is_forwarded or is_cut_off:
                     raise
             await asyncio.sleep(step.after_ms / 1000)
 

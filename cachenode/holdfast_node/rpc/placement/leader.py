@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
+from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, may_pass
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
@@ -107,6 +108,11 @@ class LeaderCalls:
             except HoldfastError as problem:
                 if call.is_forwarded or problem.reason is not Reason.NOT_LEADER:
                     raise
+        return await self._forward(act, message, call, waits=waits)
+
+    async def _forward(self, act: Act, message: Any, call: Call, *, waits: bool) -> Any:
+        if self._context.cut_off_refusal(self._core.placement_entry()):
+            raise error(Reason.NO_QUORUM, self.why_no_leader())
         name = rpc_of(message).name
         is_write = not name.startswith(_READS)
         # A node that joins again with the same incarnation gets the same answer.
@@ -214,10 +220,16 @@ class LeaderCalls:
     def _unconnected(self) -> list[int]:
         context = self._context
         members = sorted(self._core.addresses.placement)
-        return [node for node in members if node != context.node and not context.is_connected(node)]
+        others = (node for node in members if node != context.node)
+        return [node for node in others if node in context.unreachable or not context.is_connected(node)]
 
     def _reaches_majority(self) -> bool:
         return 2 * len(self._unconnected()) < len(self._core.addresses.placement)
+
+    def check_majority(self) -> None:
+        """Raises NO_QUORUM if this node is outside the majority, so that its own view may be outdated."""
+        if not self._reaches_majority():
+            raise error(Reason.NO_QUORUM, self.why_no_leader(), field=wire.MAJORITY_METADATA)
 
     def why_no_leader(self) -> str:
         """For a caller that the placement leader has not answered."""
@@ -236,7 +248,7 @@ class LeaderCalls:
         """The last known leader, then the other members of the placement group."""
         context = self._context
         leader = self._leader()
-        known = [node for node in (leader, *self._core.addresses.placement) if node]
+        known = [n for n in (leader, *self._core.addresses.placement) if n and n not in context.unreachable]
         # Unconnected nodes come last: if one of them does not answer a change, no other node is tried.
         nodes = ranked(context, known, leader)
         return [address for address in dict.fromkeys(map(context.address_of, nodes)) if address]

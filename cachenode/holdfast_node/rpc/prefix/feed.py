@@ -400,14 +400,10 @@ class Feed:
 
     # ---- failures ----
 
-    def wake(self) -> None:
-        """Makes it look at the state of the node."""
-        self._wake.set()
-
     def _end_if_cut_off(self) -> None:
         """Snapshots of the node's own replicas are completed first: it may be the last node that is up."""
         context = self._context
-        if not context.is_cut_off():
+        if not context.unreachable:
             return
         local = (part for part in self._parts if part.link is not None and part.node == context.node)
         if self.or_snapshot and any(part.position is None for part in local):

@@ -138,10 +138,6 @@ class Feeds:
 
     def _beat(self) -> None:
         self._beat_later()
-        if self._context.is_cut_off():  # an idle feed would notice only at its next probe
-            for feeds in self._shared.values():
-                for feed in feeds.values():
-                    feed.wake()
         self._slots.rotate(-1)
         in_steps(list(self._slots[-1]), call)
 

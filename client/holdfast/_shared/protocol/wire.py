@@ -37,6 +37,8 @@ GET_MAP = rpc_of(placement_pb2.GetMapRequest).path
 TXN = rpc_of(pb.TxnRequest).path
 LIST_NAMESPACES = rpc_of(placement_pb2.ListNamespacesRequest).path
 # Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
+MAJORITY_METADATA = "holdfast-majority"
+"""A node that reaches no majority of the placement group refuses a call with this header."""
 ERROR_METADATA = "holdfast-error-bin"
 
 # Tags of Operation.kind (types.proto numbers 8..15, length-delimited).

@@ -44,8 +44,12 @@ _WARNINGS: Final = {
         "`holdfast cluster events --node {node}` shows when. Read its log before these times, and the"
         " kernel's log for kills for lack of memory. This finding ends an hour after the crashes."
     ),
+    "node-starved": (
+        "Its load looks low, but its calls are slow. Look for other busy processes on its host, a CPU quota,"
+        " swapping, or a busy hypervisor. Give each node a core."
+    ),
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
-    "node-cut-off": "Check the network to its peer port.",
+    "node-cut-off": "Check the network to its peer port. Meanwhile nodes that reach all others lead.",
     "replicas-pending": "The planner adds them: stop no node meanwhile. See `holdfast plan explain`.",
     "host-crowded": (
         "Do not stop that host. The planner moves replicas to other hosts if it can: see"

@@ -25,7 +25,9 @@ FOLLOWER = SimpleNamespace(leader=3, moved=None)
 
 
 def context_of(down: Collection[int] = ()) -> Any:
-    return SimpleNamespace(node=1, address_of="node:{}".format, is_connected=lambda n: n not in (1, *down))
+    return SimpleNamespace(
+        node=1, unreachable=set(), address_of="node:{}".format, is_connected=lambda n: n not in (1, *down)
+    )
 
 
 def choice_of(*, down: Collection[int] = (), silent: Collection[str] = ()) -> ReplicaChoice:

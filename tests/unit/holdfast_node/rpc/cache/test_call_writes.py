@@ -128,7 +128,8 @@ def flood(peers: Peers, tmp_path: Path, timeout_s: float, cut_off_after_s: float
         node = peers.serve(shard(9, 2))
         context, tenant = node.context, node.context.tenants.of("default")
         tenant.configure(is_shared=True)
-        context.is_cut_off = lambda: context.now() > cut_off_after_s
+        if cut_off_after_s < math.inf:
+            asyncio.get_running_loop().call_later(cut_off_after_s, context.unreachable.update, (2, 3))
         methods = CacheService(context, node.gateway, node.channels).methods()
         puts = [pb.PutRequest(key={"key": b"k"}).SerializeToString()] * 2000
         found = await together(Handlers(context, config_of(tmp_path), methods), "Put", puts, timeout_s)

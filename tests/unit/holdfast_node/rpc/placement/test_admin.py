@@ -354,12 +354,15 @@ def sent_on(
         controller=controller or SimpleNamespace(leads=False),
         placement=SimpleNamespace(state=SimpleNamespace(sealed=None), group=group),
         addresses=SimpleNamespace(placement=tuple(addresses)),
+        placement_entry=lambda: None,
     )
     served: Any = SimpleNamespace(
         address_of=lambda node: addresses.get(node, ""),
         node=9,
         now=time.monotonic,
         wall_ms=lambda: 0,
+        unreachable=set(),
+        cut_off_refusal=lambda _: None,
         is_connected=lambda node: node not in {peer.number for peer in apart},
     )
 
