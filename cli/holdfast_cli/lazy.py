@@ -20,9 +20,23 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 __all__ = [
-    "access_pb2", "admin_failures", "asyncio", "backup_pb2", "cache_pb2", "cluster_pb2", "connection",
-    "load_on_use", "older_nodes", "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages",
-    "survey", "tracing_pb2",
+    "access_pb2",
+    "admin_failures",
+    "asyncio",
+    "backup_pb2",
+    "cache_pb2",
+    "cluster_pb2",
+    "connection",
+    "load_on_use",
+    "older_nodes",
+    "on_use",
+    "placement_pb2",
+    "polling",
+    "recovery",
+    "recovery_pb2",
+    "shard_messages",
+    "survey",
+    "tracing_pb2",
 ]  # fmt: skip
 
 
@@ -62,7 +76,7 @@ class _SdkModule:
 if TYPE_CHECKING:
     import asyncio
 
-    from holdfast._admin import connection, older_nodes, polling, survey
+    from holdfast._admin import connection, older_nodes, polling, recovery, survey
     from holdfast._admin import failures as admin_failures
     from holdfast._shared.protocol import shard_messages
     from holdfast.v1 import (
@@ -80,6 +94,7 @@ else:
     connection = _SdkModule("_admin.connection")
     older_nodes = _SdkModule("_admin.older_nodes")
     polling = _SdkModule("_admin.polling")
+    recovery = _SdkModule("_admin.recovery")
     survey = _SdkModule("_admin.survey")
     shard_messages = _SdkModule("_shared.protocol.shard_messages")
     access_pb2 = _SdkModule("v1.access_pb2")

@@ -9,7 +9,7 @@ import click
 
 from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Options, cluster_options, note, noun, verb
-from holdfast_cli.lazy import recovery_pb2, shard_messages
+from holdfast_cli.lazy import recovery, recovery_pb2, shard_messages
 from holdfast_cli.output import (
     Fields,
     age_text,
@@ -52,10 +52,10 @@ def plan(options: Options) -> None:
     """Shows what a recovery would do and lose. Changes nothing.
 
     It names the nodes that do not answer. For each range without a majority it names the surviving replica,
-    and the time up to which that one has every acknowledged write.
+    and the time up to which that one has every acknowledged write. It refuses if one of those nodes answers
+    this command and has a majority, and so does `recover apply`.
     """
-    request, timeout_s = recovery_pb2.GetRecoveryPlanRequest(), max(options.timeout_s, PLAN_S)
-    found = ask(options, lambda admin: admin.get_recovery_plan(request, timeout_s=timeout_s)).plan
+    found = _checked_plan(options)
     if options.is_json:
         print_json(_plan_fields(found))
         return
@@ -105,6 +105,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
     """
     with sendable():
         request = recovery_pb2.ApplyRecoveryRequest(id=plan_id.encode(errors="replace").decode(), off=off)
+    _checked_plan(options)
     answer = ask(
         options, lambda admin: admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S)),
         writes=True, continues="the recovery continues. Run this command again to see its end",
@@ -122,6 +123,10 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
             " nodes for more.\nNext: `holdfast backup create`, then start empty nodes, which join."
             " The remaining steps are in docs/operations/recovery.md"
         )
+
+
+def _checked_plan(options: Options) -> RecoveryPlan:
+    return ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
 
 
 def _plan_fields(found: RecoveryPlan) -> Fields:

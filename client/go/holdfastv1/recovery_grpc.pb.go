@@ -35,6 +35,7 @@ type RecoveryClient interface {
 	// What ApplyRecovery would do. Changes nothing. Needs the permission MONITOR.
 	GetRecoveryPlan(ctx context.Context, in *GetRecoveryPlanRequest, opts ...grpc.CallOption) (*GetRecoveryPlanResponse, error)
 	// Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+	// A node that is cut off takes the others for lost. So first check that none of them answers you.
 	ApplyRecovery(ctx context.Context, in *ApplyRecoveryRequest, opts ...grpc.CallOption) (*ApplyRecoveryResponse, error)
 	// Only for calls between nodes.
 	StepRecovery(ctx context.Context, in *StepRecoveryRequest, opts ...grpc.CallOption) (*StepRecoveryResponse, error)
@@ -87,6 +88,7 @@ type RecoveryServer interface {
 	// What ApplyRecovery would do. Changes nothing. Needs the permission MONITOR.
 	GetRecoveryPlan(context.Context, *GetRecoveryPlanRequest) (*GetRecoveryPlanResponse, error)
 	// Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+	// A node that is cut off takes the others for lost. So first check that none of them answers you.
 	ApplyRecovery(context.Context, *ApplyRecoveryRequest) (*ApplyRecoveryResponse, error)
 	// Only for calls between nodes.
 	StepRecovery(context.Context, *StepRecoveryRequest) (*StepRecoveryResponse, error)

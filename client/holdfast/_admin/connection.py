@@ -2,8 +2,9 @@
 
 - A query changes nothing, so it goes to one endpoint after the other until one answers. An endpoint that is
   silent delays the next one by HEDGE_S only. The one that answers is asked first from then on.
-- A change goes to the first endpoint that can be reached, and only once: after a failure it may have been
-  applied.
+- A change goes to the first endpoint that can be reached. It is considered only once: after a failure it
+  may have been applied.
+- A node outside the majority is asked only if no endpoint inside it answers.
 - A refusal that names the leader is followed to the leader.
 - If the endpoints are a tunnel or a proxy, the address of a node may lead to another cluster. It is checked
   before it gets a request.
@@ -16,15 +17,16 @@ import contextlib
 import copy
 import math
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, Self
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple, Self, TypeVar
 
 from grpc import StatusCode
 
 from holdfast._admin.failures import Failures
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._shared import retry, system
-from holdfast._shared.network.api_token import ApiToken
+from holdfast._shared.network.api_token import ApiToken, Metadata
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import EOF
@@ -40,13 +42,16 @@ from holdfast.v1.cache_pb2 import Welcome
 
 ENDPOINT_TIMEOUT_S: Final = 2.0
 """How long one endpoint may take to answer a query, or to accept a connection."""
-HEDGE_S: Final = 0.5
+HEDGE_S: Final = 0.25
+PROXY_CHECK_S: Final = 0.5
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 
 # On a slow link, a ping waits behind the pages of a backup.
 _PATIENCE: Final = Patience(connect_s=ENDPOINT_TIMEOUT_S, ping_s=15.0)
 
+_MAJORITY: Final = ((wire.MAJORITY_METADATA, "1"),)
+T = TypeVar("T")
 
 NEEDS_DIRECT: Final = (
     "This needs a direct connection to the node, and its address cannot be reached from here"
@@ -136,7 +141,7 @@ class Connection(Admin):
             proxy.origin = _Origin(welcome.cluster_id, welcome.incarnation)
             if own := addresses.get(welcome.node):
                 try:
-                    await self._connect(own, HEDGE_S)
+                    await self._connect(own, PROXY_CHECK_S)
                 except TransportError:
                     self.routes[own] = endpoint
 
@@ -208,60 +213,106 @@ class Connection(Admin):
         self.endpoints = [address, *(other for other in self.endpoints if other != address)]
 
     async def _attempt(
-        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
+        self,
+        method: Method[Request, Response],
+        request: Request,
+        timeout_s: float,
+        headers: Metadata,
+        address: str,
     ) -> Response:
         """Raises TransportError."""
         # On a slow link, connecting takes several round trips. Only a short timeout includes them.
         await self._connect(address, timeout_s if timeout_s < ENDPOINT_TIMEOUT_S else None)
         limit_s = None if timeout_s == math.inf else timeout_s
-        answer = await self._channels.call(address, method.path, request.SerializeToString(), limit_s)
+        answer = await self._channels.call(
+            address, method.path, request.SerializeToString(), limit_s, headers
+        )
         return method.response.FromString(answer)
 
-    async def _ask_each(
-        self, method: Method[Request, Response], request: Request, timeout_s: float
-    ) -> Response:
-        failures = Failures()
-        left = list(self.endpoints)
-        calls: dict[asyncio.Task[Response], str] = {}
+    async def _first(
+        self,
+        left: list[str],
+        attempt: Callable[[str], Awaitable[T]],
+        note: Callable[[str, TransportError], Awaitable[None]],
+    ) -> tuple[str, T] | None:
+        """The first address at which the attempt succeeds, and its result.
+
+        left: the addresses. Those that fail are removed. note: receives each failure, and may raise.
+        """
+        waiting = list(left)
+        calls: dict[asyncio.Future[T], str] = {}
         try:
-            while left or calls:
-                if left:
-                    address = left.pop(0)
-                    calls[asyncio.create_task(self._attempt(address, method, request, timeout_s))] = address
-                done, _ = await asyncio.wait(
-                    calls, timeout=HEDGE_S if left else None, return_when=asyncio.FIRST_COMPLETED
+            while waiting or calls:
+                if waiting:
+                    address = waiting.pop(0)
+                    calls[asyncio.ensure_future(attempt(address))] = address
+                await asyncio.wait(
+                    calls, timeout=HEDGE_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
                 )
-                for call in done:
+                for call in [call for call in calls if call.done()]:
                     address = calls.pop(call)
                     try:
-                        answer = call.result()
+                        return address, call.result()
                     except TransportError as failure:
-                        await self._note_failed_query(failures, address, failure, timeout_s)
-                    else:
-                        self._prefer(address)
-                        return answer
+                        left.remove(address)
+                        await note(address, failure)
         finally:
             for call in calls:
                 if not call.cancel() and not call.cancelled():
                     call.exception()  # or asyncio logs that it was never retrieved
-        raise failures.error(method.name)
+        return None
+
+    def _headers(self) -> Metadata:
+        """With one endpoint there is no choice."""
+        return _MAJORITY if len(self.endpoints) > 1 else ()
+
+    async def _ask_each(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
+        failures, outside = Failures(), []
+
+        async def note(address: str, failure: TransportError) -> None:
+            if _is_outside_majority(failure):
+                outside.append(address)
+            else:
+                await self._note_failed_query(failures, address, failure, timeout_s)
+
+        attempt = partial(self._attempt, method, request, timeout_s)
+        found = await self._first(list(self.endpoints), partial(attempt, self._headers()), note)
+        found = found or await self._first(outside, partial(attempt, ()), note)
+        if found is None:
+            raise failures.error(method.name)
+        self._prefer(found[0])
+        return found[1]
 
     async def _send_once(
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         failures = Failures()
-        for address in self.endpoints:
-            try:
-                await self._connect(address)
-                return await self._attempt(address, method, request, timeout_s)
-            except TransportError as failure:
-                if failure.lacks_method:
-                    failures.too_old.append(address)
-                    continue
-                if failure.was_sent:
-                    raise error_of(failure, address, is_write=True, trusts_status=True) from None
+        outside: list[str] = []
+
+        async def note(address: str, _: TransportError) -> None:
             why = self._explained(address, "accepts no connection")
             failures.add_silence(address, why, await self._channels.diagnose(address))
+
+        for left, headers in ((list(self.endpoints), self._headers()), (outside, ())):
+            while found := await self._first(left, self._connect, note):
+                address = found[0]
+                left.remove(address)
+                try:
+                    answer = await self._attempt(method, request, timeout_s, headers, address)
+                except TransportError as failure:
+                    if failure.lacks_method:
+                        failures.too_old.append(address)
+                    elif headers and _is_outside_majority(failure):
+                        outside.append(address)
+                    elif failure.was_sent:
+                        raise error_of(failure, address, is_write=True, trusts_status=True) from None
+                    else:
+                        await note(address, failure)
+                else:
+                    self._prefer(address)
+                    return answer
         raise failures.error(method.name)
 
     async def _look_up(self, address: str) -> None:
@@ -315,6 +366,11 @@ class Connection(Admin):
             failures.add_silence(
                 address, self._explained(address, why), await self._channels.diagnose(address)
             )
+
+
+def _is_outside_majority(failure: TransportError) -> bool:
+    """Whether the node has refused the call for its header, and so has not looked at the request."""
+    return failure.node_error is not None and failure.node_error.field == wire.MAJORITY_METADATA
 
 
 def _timed_out() -> TransportError:

@@ -70,6 +70,7 @@ class RecoveryServicer(object):
 
     def ApplyRecovery(self, request, context):
         """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+        A node that is cut off takes the others for lost. So first check that none of them answers you.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,7 +36,9 @@ class RecoveryStub:
     GetRecoveryPlan: _grpc.UnaryUnaryMultiCallable[_recovery_pb2.GetRecoveryPlanRequest, _recovery_pb2.GetRecoveryPlanResponse]
     """What ApplyRecovery would do. Changes nothing. Needs the permission MONITOR."""
     ApplyRecovery: _grpc.UnaryUnaryMultiCallable[_recovery_pb2.ApplyRecoveryRequest, _recovery_pb2.ApplyRecoveryResponse]
-    """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat."""
+    """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+    A node that is cut off takes the others for lost. So first check that none of them answers you.
+    """
     StepRecovery: _grpc.UnaryUnaryMultiCallable[_recovery_pb2.StepRecoveryRequest, _recovery_pb2.StepRecoveryResponse]
     """Only for calls between nodes."""
 
@@ -48,7 +50,9 @@ class RecoveryAsyncStub(RecoveryStub):
     GetRecoveryPlan: _aio.UnaryUnaryMultiCallable[_recovery_pb2.GetRecoveryPlanRequest, _recovery_pb2.GetRecoveryPlanResponse]  # type: ignore[assignment]
     """What ApplyRecovery would do. Changes nothing. Needs the permission MONITOR."""
     ApplyRecovery: _aio.UnaryUnaryMultiCallable[_recovery_pb2.ApplyRecoveryRequest, _recovery_pb2.ApplyRecoveryResponse]  # type: ignore[assignment]
-    """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat."""
+    """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+    A node that is cut off takes the others for lost. So first check that none of them answers you.
+    """
     StepRecovery: _aio.UnaryUnaryMultiCallable[_recovery_pb2.StepRecoveryRequest, _recovery_pb2.StepRecoveryResponse]  # type: ignore[assignment]
     """Only for calls between nodes."""
 
@@ -69,7 +73,9 @@ class RecoveryServicer(metaclass=_abc_1.ABCMeta):
         request: _recovery_pb2.ApplyRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_recovery_pb2.ApplyRecoveryResponse, _abc.Awaitable[_recovery_pb2.ApplyRecoveryResponse]]:
-        """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat."""
+        """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
+        A node that is cut off takes the others for lost. So first check that none of them answers you.
+        """
 
     @_abc_1.abstractmethod
     def StepRecovery(
