@@ -18,13 +18,14 @@ from pathlib import Path
 
 from holdfast_chaos.cluster.cluster import Cluster
 
-from tests.clients import faults
+from tests.clients import faults, half_broken
 from tests.clients.driving import PACKAGES, Client, Driver, chosen, install
 from tests.integration.example_programs import Missing
 from tests.integration.process_cluster import running
 from tests.integration.secured_cluster import command
 
-PARTS = (*faults.FAULTS, "cost", "burst", "flood")
+FAULTS = faults.FAULTS | half_broken.FAULTS
+PARTS = (*FAULTS, "cost", "burst", "flood")
 BARE = ("python", "rust", "curl")
 PAIRS = 40
 CALLS = 50
@@ -47,6 +48,9 @@ def report(part: str, client: str, figure: str, target: str, is_met: bool) -> No
 
 def figures(fault, stage: faults.Stage, name: str, load: faults.Load):
     """Yields figure, target, and whether that is met."""
+    if fault in half_broken.FAULTS.values():
+        yield from half_broken.figures(stage, load)
+        return
     problems, ends = faults.problems(name, load), [end for _, end in load.calls]
     counts = f"{len(ends)} calls, {len(load.failures)} failed, {len(load.wrong_counters)} wrong counters"
     if fault is not faults.outage:
@@ -78,8 +82,8 @@ async def run_faults(home: Path, commands: dict[str, list[str]], titles: list[st
     )
     async with faults.staged(Cluster(home), packages, bare, is_full=True) as stage:
         for title in titles:
-            for name, load in (await stage.run(faults.FAULTS[title])).items():
-                for figure in figures(faults.FAULTS[title], stage, name, load):
+            for name, load in (await stage.run(FAULTS[title])).items():
+                for figure in figures(FAULTS[title], stage, name, load):
                     report(title, name, *figure)
             problems = stage.history.problems()
             counts = ", ".join(
@@ -177,7 +181,7 @@ def main() -> None:
     parts = parser.parse_args().parts or PARTS
     if unknown := set(parts) - set(PARTS):
         parser.error(f"{', '.join(unknown)}: the parts are {', '.join(PARTS)}")
-    titles = [title for title in faults.FAULTS if title in parts]
+    titles = [title for title in FAULTS if title in parts]
     home, commands = Path(tempfile.mkdtemp(prefix="holdfast-clients-")), {}
     for name in chosen(*PACKAGES, *(BARE if titles else ("python",))):
         try:

@@ -44,6 +44,7 @@ class Load:
         self.sums: dict[str, list[int]] = defaultdict(list)
         self.calls: list[tuple[float, float]] = []  # begin and end of each success
         self.failures: list[Failed] = []
+        self.failed_at: list[float] = []  # when each of them began
         self.wrong_counters: list[str] = []
         self.gaps: list[str] = []
         self.is_over = False
@@ -67,6 +68,7 @@ class Load:
                 self.calls.append((began, time.monotonic()))
             except Failed as failure:
                 self.failures.append(failure)
+                self.failed_at.append(began)
                 self._unknown[key] += failure.outcome != "REFUSED"
             await asyncio.sleep(began + PACE_S - time.monotonic())
 
@@ -150,9 +152,10 @@ class Stage:
         """Runs one fault. settings: of the packages."""
         # Calls outlast an outage, so that each has a known outcome.
         timeout_ms = 1000 * OUTAGE_S + 30_000 if fault is outage else None if self.is_full else PATIENT_MS
-        self.loads = {
-            name: Load(stub, is_bare=True) for name, stub in self.stubs.items() if fault in FOR_STUBS
-        }
+        stubs = self.stubs if fault in FOR_STUBS else {}
+        if fault not in FAULTS.values():  # only this stub has the keepalive of the guide
+            stubs = {name: stub for name, stub in self.stubs.items() if name == "bare python"}
+        self.loads = {name: Load(stub, is_bare=True) for name, stub in stubs.items()}
         for name, driver in self.drivers.items():
             client = await asyncio.to_thread(driver.connect, timeout_ms, namespace=NAMESPACE, **settings)
             self.loads[name] = Load(client, is_bare=False)

@@ -2,6 +2,7 @@
 
 Model:
 - Each write is a segment. Segments arrive in order, after a delay that the seed and their link decide.
+  If the link's bandwidth is limited, a segment leaves when the one before has arrived.
 - A segment that meets a cut link, or a machine without power, is retransmitted with backoff. Its sender gives
   up after its TCP_USER_TIMEOUT, and the other end is not told.
 - A segment for a closed socket is answered with a reset. So is the closing of a socket with unread input.
@@ -292,7 +293,9 @@ class Connection(_Socket):
 
     def _transmit(self, content: bytes | str) -> None:
         world = self.network.world
-        arrives_at = world.now + self.network.delay_s(self._link, len(content))
+        is_queued = self._link.bytes_per_s and self._on_the_way
+        leaves_at = max(world.now, self._on_the_way[-1].arrives_at) if is_queued else world.now
+        arrives_at = leaves_at + self.network.delay_s(self._link, len(content))
         self._on_the_way.append(_Segment(content, world.now, arrives_at))
         if len(self._on_the_way) == 1:
             world.at(arrives_at, self._deliver)

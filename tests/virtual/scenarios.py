@@ -72,6 +72,19 @@ def paused(*nodes: VirtualNode) -> Iterator[None]:
             node.resume()
 
 
+@contextmanager
+def slow_disks(*nodes: VirtualNode, seconds: float) -> Iterator[None]:
+    """Each job that begins meanwhile takes so long."""
+    usual = [node.loop.job_seconds for node in nodes]
+    for node in nodes:
+        node.loop.job_seconds = seconds, seconds
+    try:
+        yield
+    finally:
+        for node, job_seconds in zip(nodes, usual, strict=True):
+            node.loop.job_seconds = job_seconds
+
+
 def nodes_of(shard: types_pb2.Shard) -> list[int]:
     return [replica.node for replica in shard.replicas]
 

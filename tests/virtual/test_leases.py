@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import holdfast
+from holdfast_chaos.cluster.layout import FIRST_GROUP
 from holdfast_chaos.cluster.links import between
 
-from tests.virtual.scenarios import paused, with_cluster
+from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
@@ -113,3 +114,24 @@ async def test_a_new_namespace_and_the_shards_of_its_split_have_leases(cluster):
     await cluster.carry_out("SplitShard", group=shard.group, key=b"m")
 
     await served_by_leases(client, "a", "z")
+
+
+@with_cluster()
+async def test_leases_return_in_a_new_term_after_a_transfer_has_failed(cluster):
+    """The follower ignores the request to take over, because its disk lags."""
+    await lead_by_lease(cluster, 1)
+    with slow_disks(cluster.nodes[2], seconds=1.5):
+        await asyncio.sleep(4)
+    await error_of(cluster.ask("TransferLeader", at=1, group=FIRST_GROUP, to_node=2, timeout_ms=500))
+
+    await served_by_leases(await cluster.client(), "k")
+    assert await cluster.leader() == 1
+
+
+@with_cluster()
+async def test_a_stall_of_all_disks_ends_no_lease_for_good(cluster):
+    await lead_by_lease(cluster, 1)
+    with slow_disks(*cluster.nodes.values(), seconds=6):
+        await asyncio.sleep(7)
+
+    await served_by_leases(await cluster.client(), "k")

@@ -122,6 +122,8 @@ async def perform(number, name, op, given):
             return await perform_on_device(number, client.devices, op, given)
         case "connect_bare":
             options = [("grpc.service_config", given["service_config"])]
+            options += [("grpc.max_reconnect_backoff_ms", 1000), ("grpc.keepalive_time_ms", 1000)]
+            options += [("grpc.keepalive_timeout_ms", 1000), ("grpc.http2.ping_timeout_ms", 1000)]
             clients[name] = CacheStub(grpc.aio.insecure_channel(f"ipv4:{given['endpoints']}", options))
         case "bare_increment":
             metadata = [("idempotency-key", given.pop("idempotency_key"))]
