@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from holdfast import keys
+from holdfast._shared import hosts
 from holdfast.units import HASH_BYTES
 
 KIB: Final = 1024
@@ -22,7 +23,7 @@ MIB: Final = 1024 * 1024
 # ---- addresses (refused INVALID, or at the start) -----------------------------------------------------
 
 # Other nodes connect to a node at its gRPC port + this number (decision 0008).
-PEER_PORT_ABOVE: Final = 10_000
+PEER_PORT_ABOVE: Final = hosts.PEER_PORT_ABOVE
 GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 
 # ---- connections and calls (docs/reference/limits.md says what a client sees) --------------------------

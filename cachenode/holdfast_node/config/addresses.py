@@ -5,6 +5,8 @@ from __future__ import annotations
 import ipaddress
 import re
 
+from holdfast._shared.hosts import peer_address as peer_address  # noqa: PLC0414 - the node imports it here
+
 from holdfast_node.config.problems import ConfigError
 from holdfast_node.limits import GRPC_PORT_MAX, PEER_PORT_ABOVE
 
@@ -67,12 +69,6 @@ def is_wildcard(address: str) -> bool:
 def local_address(address: str) -> str:
     """Where a process reaches its own listen address."""
     return f"127.0.0.1:{address.rpartition(':')[2]}" if is_wildcard(address) else address
-
-
-def peer_address(address: str, peer_port: int = 0) -> str:
-    """The address for other nodes that belongs to a validated gRPC address. peer_port 0: the default."""
-    host, _, port = address.rpartition(":")
-    return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
 
 
 def default_http_address(address: str) -> str:

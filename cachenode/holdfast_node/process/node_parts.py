@@ -219,9 +219,11 @@ class NodeParts:
         )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
+        own_peer_address = peer_address(self.config.advertise, self.config.advertised_peer_port)
         return NodeContext(
             cluster_id=self.config.cluster_id,
             node=self.config.node,
+            joined_at=own_peer_address if self.config.join else "",
             routing=self._core.routing,
             traffic=self._traffic,
             stages=self._stages,

@@ -48,6 +48,7 @@ class NodeContext:
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
+        joined_at: of a node that has joined a running cluster, the address for other nodes.
         stored: the namespace and prefix of each consumer that stores.
         range_guards: by namespace, what raises HoldfastError if a range of a shard must not be deleted.
         gate: decides who may do what.
@@ -71,6 +72,7 @@ class NodeContext:
     is_cut_off: Callable[[], bool] = lambda: False
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
+    joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
     range_guards: dict[str, Callable[[Shard, KeyRange], None]] = field(default_factory=dict)
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
@@ -163,6 +165,11 @@ class NodeContext:
             message = "the cluster is new and waits for a majority of its first nodes: start them"
             if self.incarnation:
                 message = f"this node waits for the rights from the placement group. {START_OR_RECOVER}"
+            elif self.joined_at:
+                message = (
+                    f"node {self.node} has joined, but the others have not reached it at {self.joined_at}"
+                )
+                message += ": open that port, or start them"
             raise error(Reason.NO_QUORUM, message) from None
 
     def stamp_ms(self, shard: Shard) -> int:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 from holdfast._shared import retry
-from holdfast._shared.hosts import HostRule, host_of
+from holdfast._shared.hosts import HostRule, host_of, peer_address
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 
@@ -37,7 +37,7 @@ $ holdfast cluster init --restore
 """
 
 REPLICAS: Final = 3
-PEER_PORT_ABOVE: Final = 10_000  # as in holdfast_node.limits, which is not installed without the server
+
 _UNFINISHED: Final = ("begun", "founded", "restoring")
 """States in the context. begun: the request may have arrived. founded: replicas may be missing."""
 
@@ -180,8 +180,7 @@ def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:
         return f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} not joined"
     for address, node in members.items():
         if node.state != pb.Node.STATE_UP:
-            host, _, port = address.rpartition(":")
-            peer = f"{host}:{node.peer_port or int(port) + PEER_PORT_ABOVE}"
+            peer = peer_address(address, node.peer_port)
             return f"{address} has joined, but is not up: it must run, and the other hosts must reach {peer}"
     return ""
 

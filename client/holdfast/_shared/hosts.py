@@ -9,11 +9,14 @@ A host is the host part of an address. Unlike a machine, it is known while its n
 
 from __future__ import annotations
 
+import ipaddress
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+PEER_PORT_ABOVE: Final = 10_000
+"""By default, other nodes connect to a node so far above its main port."""
 HOSTS_MIN: Final = 3
 REPLICAS_MIN: Final = 3
 """With fewer hosts or replicas, no placement survives the loss of every host."""
@@ -30,6 +33,31 @@ Pick = Callable[[Sequence[int], Sequence[int]], int]
 def host_of(address: str) -> str:
     """The host of HOST:PORT, in one spelling."""
     return address.rpartition(":")[0].strip("[]").lower().removesuffix(".")
+
+
+def is_named(name: str, address: str) -> bool:
+    """Whether an operator's HOST or HOST:PORT means the node at this address.
+
+    Case, a final dot and the spelling of an IPv6 address do not matter. That needs brackets only with a port.
+    """
+    host, port = _spelled(host_of(address)), address.rpartition(":")[2]
+    has_port = name.count(":") == 1 or "]:" in name
+    if has_port:
+        return (_spelled(host_of(name)), name.rpartition(":")[2]) == (host, port)
+    return bool(host) and _spelled(host_of(f"{name}:")) == host
+
+
+def _spelled(host: str) -> str:
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        return host
+
+
+def peer_address(address: str, peer_port: int = 0) -> str:
+    """The address for other nodes that belongs to a validated gRPC address. peer_port 0: the default."""
+    host, _, port = address.rpartition(":")
+    return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
 
 
 def _first(_chosen: Sequence[int], candidates: Sequence[int]) -> int:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from holdfast._shared.hosts import host_of
+from holdfast._shared.hosts import host_of, peer_address
 from holdfast._shared.status.overview import (
     NodeReplica,
     Overview,
@@ -79,7 +79,7 @@ def node_problems(overview: Overview) -> Iterable[Problem]:
         name, why = f"node {node.id} ({node.address})", overview.unanswered.get(node.id)
         is_down = node_state(node) != "up" and not node.expected
         if is_down and why:
-            yield Problem("node-down", f"{name} is down", node.id)
+            yield Problem("node-down", f"{name} is down{_closed_port(node)}", node.id)
         elif is_down:
             yield Problem(
                 "node-cut-off", f"{name} answers, but another node has no connection to it", node.id
@@ -89,6 +89,13 @@ def node_problems(overview: Overview) -> Iterable[Problem]:
         if abs(node.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
             text = f"the clock of node {node.id} differs from the others by {node.clock_offset_ms:+d} ms"
             yield Problem("clock", text, node.id)
+
+
+def _closed_port(node: Node) -> str:
+    """A node that has joined, and has not introduced itself since, may be behind a firewall."""
+    if node.version or node.replaced or not node.incarnation or node.heard_ms_ago:
+        return ""
+    return f", or the other nodes cannot connect to {peer_address(node.address, node.peer_port)}"
 
 
 def _about(shard: Shard, kind: str, before: str, after: str, node: int = 0) -> Problem:

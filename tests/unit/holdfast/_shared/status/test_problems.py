@@ -21,7 +21,7 @@ skew_problems, spread_problems = as_texts(problems.skew_problems), as_texts(prob
 
 
 def node(number, state="up", offset=0, **more):
-    fields = {"address": f"h:{number}", "incarnation": 1, "weight": 100, **more}
+    fields = {"address": f"h:{number}", "incarnation": 1, "weight": 100, "version": "0.4.0", **more}
     return pb.Node(id=number, state=f"STATE_{state.upper()}", clock_offset_ms=offset, **fields)
 
 
@@ -231,3 +231,13 @@ def test_a_node_that_answers_is_not_down():
     found = list(problems_of([node(1), node(2, "down"), node(3)], HEALTHY))
 
     assert found == ["node 2 (h:2) answers, but another node has no connection to it"]
+
+
+def test_a_node_that_has_joined_and_was_never_heard_may_have_a_closed_port():
+    nodes = [pb.Node(id=1, address="h:7400", incarnation=1), pb.Node(id=2, address="h:7401", version="0.4.0")]
+    found = Overview("test", 1, [], nodes, [], None, {1: "did not answer", 2: "did not answer"})
+
+    assert [problem.text for problem in problems.node_problems(found)] == [
+        "node 1 (h:7400) is down, or the other nodes cannot connect to h:17400",
+        "node 2 (h:7401) is down",
+    ]
