@@ -104,6 +104,7 @@ def check_rights(cluster, owner, stranger):
     assert {(each.kind, each.namespace, *each.seen_by) for each in own.events} == {("finding", "secret")}
     assert ({each.namespace for each in other.events}, "secret" in str(other)) == ({"default"}, False)
     assert [each.node for each in other.missing_nodes] == [0]
+    assert not ask(cluster, "ListEvents", pb.ListEventsRequest(host="127.0.0.1"), owner).events
     for method, denied in (
         ("ListEvents", pb.ListEventsRequest(local=True)),
         ("ListSamples", pb.ListSamplesRequest(local=True)),

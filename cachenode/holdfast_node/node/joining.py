@@ -7,18 +7,23 @@ for replicas that it has lost (docs/design/replication.md#replicas-and-connectio
 
 A node that fails after it has got an id stays in the cluster as a dead member. So a new node first checks all
 that it can, and tells the cluster which ids its certificate permits.
+
+A new node replaces the node at its address only after the placement leader has reached it there. So a machine
+with the configuration of another host cannot take that host's place while it restarts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import map_of
 from holdfast._shared.retry import Policy, may_pass
@@ -42,6 +47,9 @@ log = logging.getLogger(__name__)
 PATIENCE_S = 10.0
 """For a node to start, or for the placement group to elect a leader."""
 TIMEOUT_S = 5.0
+CONFIRM_PAUSE_S: Final = 0.2
+UNCONFIRMED: Final = "confirms_address"
+"""The field of the refusal that a node gets until the placement leader has reached it at its address."""
 _POLICY = Policy(no_quorum_patience_ms=math.inf, pause_ms_max=500)
 
 
@@ -57,13 +65,18 @@ class Joined(NamedTuple):
 
 
 async def settle(
-    config: Config, connect: Callable[[], Forwarder], check: Callable[[Config], Iterable[int]], new: int = 0
+    config: Config,
+    connect: Callable[[], Forwarder],
+    check: Callable[[Config], Iterable[int]],
+    new: int = 0,
+    open_port: Callable[[], None] | None = None,
 ) -> tuple[Config, Joined | None]:
     """Returns the configuration with cluster and node id, and the cluster's answer if it had to be asked.
 
     connect: makes the channels, if they are needed. check: raises if a new node could not start, and returns
     the ids that its certificate permits; none: any. new: the incarnation of a new node, for a caller that
-    tries again. Raises JoinRefusedError, DirectoryRefusedError.
+    tries again. open_port: lets the cluster confirm that the address leads to this incarnation.
+    Raises JoinRefusedError, DirectoryRefusedError.
     """
     if not config.join:
         return config, None
@@ -73,9 +86,8 @@ async def settle(
     incarnation = known.incarnation if known is not None else new or new_incarnation()
     if known is None:
         check_new(config.data_dir)
-    answer = await _ask(
-        config, connect(), incarnation, () if known else check(config), is_known=known is not None
-    )
+    ids = () if known else check(config)
+    answer = await _ask(config, connect(), incarnation, ids, open_port, is_known=known is not None)
     if known is not None and (known.cluster_id, known.node) != (answer.cluster_id, answer.node):
         raise DirectoryRefusedError(
             f"data directory {config.data_dir} belongs to node {known.node} of cluster {known.cluster_id!r};"
@@ -123,7 +135,13 @@ def has_news(path: Path) -> bool:
 
 
 async def _ask(
-    config: Config, channels: Forwarder, incarnation: int, ids: Iterable[int], *, is_known: bool
+    config: Config,
+    channels: Forwarder,
+    incarnation: int,
+    ids: Iterable[int],
+    open_port: Callable[[], None] | None,
+    *,
+    is_known: bool,
 ) -> pb.JoinClusterResponse:
     """Sends JoinCluster until it is answered. is_known: the node has an id and only needs the others'
     addresses.
@@ -142,6 +160,7 @@ async def _ask(
         peer_port=config.advertised_peer_port,
         ids=ids,
         keeps_majorities=bool(config.seeds),
+        confirms_address=open_port is not None,
     )
     sends_token = config.join_token and config.tls_mode == "require"
     headers = (("authorization", f"Bearer {config.join_token}"),) if sends_token else ()
@@ -162,7 +181,9 @@ async def _ask(
 
     await channels.lookups.wait_for(config.join)
     try:
-        answer: pb.JoinClusterResponse = await call_any([config.join], send, _POLICY, PATIENCE_S)
+        answer = await _until_confirmed(
+            partial(call_any, [config.join], send, _POLICY, PATIENCE_S), open_port
+        )
     except HoldfastError as problem:
         why = str(problem)
         if problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
@@ -173,3 +194,18 @@ async def _ask(
     finally:
         await channels.close()
     return answer
+
+
+async def _until_confirmed(
+    join: Callable[[], Awaitable[pb.JoinClusterResponse]], open_port: Callable[[], None] | None
+) -> pb.JoinClusterResponse:
+    """Opens the port only when nothing else is in the way, because clients would prefer it to the members."""
+    deadline = system.monotonic() + PATIENCE_S
+    while True:
+        try:
+            return await join()
+        except HoldfastError as refusal:
+            if open_port is None or refusal.field != UNCONFIRMED or system.monotonic() > deadline:
+                raise
+            open_port()
+        await asyncio.sleep(CONFIRM_PAUSE_S)

@@ -230,14 +230,7 @@ async def _open_directory(
 ) -> tuple[Config, DataDirectory]:
     """Finds out who the node is, which may mean joining a cluster. Returns the completed configuration."""
     check_not_removed(config.data_dir)
-    if config.seeds:
-        config, joined = await waiting.settle(config, _check_usable, machine)
-    else:
-        config, joined = await joining.settle(
-            config,
-            lambda: machine.forwarder(NodeCertificates(config) if config.tls else None),
-            _check_usable,
-        )
+    config, joined = await waiting.settle(config, _check_usable, machine)
     if not config.join:
         config = initial_cluster.as_founded(config)
     shape = [] if config.join else shape_of(first_map(config))

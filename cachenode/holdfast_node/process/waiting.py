@@ -9,6 +9,7 @@ Invariants (docs/design/setup.md):
 - Only the first seed founds, only when asked, and only after each seed has answered that it is empty.
 - With TLS, the first map turns rights on, also if it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.
+- While a node joins, its port serves only the confirmation of its address, so it cannot found meanwhile.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import asyncio
 import contextlib
 import gc
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -66,8 +67,14 @@ _ADVICE: Final = (
 async def settle(
     config: Config, check: Callable[[Config], list[int]], machine: Machine
 ) -> tuple[Config, joining.Joined | None]:
-    """As `joining.settle`, but it waits for as long as it takes. Raises what that raises."""
+    """As `joining.settle`. With `seeds` it waits for as long as it takes. Raises what that raises."""
     known = DataDirectory.peek(config.data_dir)
+    if not config.seeds:
+        if config.join and known is None:
+            return await _Waiting(config, machine, is_empty=True).join_once(check)
+        return await joining.settle(
+            config, lambda: machine.forwarder(NodeCertificates(config) if config.tls else None), check
+        )
     if known is None:
         check_new(config.data_dir)
     elif known.cluster_id != config.cluster_id:
@@ -133,7 +140,9 @@ class _Waiting:
             address=config.advertise,
             incarnation=new_incarnation(),
         )
-        (self._method,) = methods_of(pb, "Placement", {"InitCluster": self._init})
+        (self._founding,) = methods_of(pb, "Placement", {"InitCluster": self._init})
+        (self._confirming,) = methods_of(pb, "Placement", {"JoinCluster": self._confirm})
+        self._method = self._founding  # the one that the port serves
         self._server: Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._founded: asyncio.Future[Config] = asyncio.get_running_loop().create_future()
@@ -156,13 +165,30 @@ class _Waiting:
                 await asyncio.wait([self._founded], timeout=PAUSE_S)
             return self._founded.result(), None
 
+    async def join_once(self, check: Callable[[Config], list[int]]) -> tuple[Config, joining.Joined | None]:
+        """For a node with `join`, which ends if it is refused."""
+        try:
+            return await self._join(self._config, check)
+        finally:
+            await self._channels.close()
+
+    async def _join(
+        self, config: Config, check: Callable[[Config], Iterable[int]]
+    ) -> tuple[Config, joining.Joined | None]:
+        open_port = partial(self._open_port, self._confirming)
+        try:
+            return await joining.settle(config, self._new_forwarder, check, self._own.incarnation, open_port)
+        finally:
+            await self._close_port()
+
     async def _try_seeds(self) -> tuple[Config, joining.Joined | None] | None:
         config = self._config
         others = [seed for seed in config.seeds if seed != config.advertise]
         silences = dict(zip(others, await asyncio.gather(*map(self._why_silent, others)), strict=True))
         members = [seed for seed, why in silences.items() if not why]
         if not members:
-            self._open_port()
+            if self._may_found:
+                self._open_port(self._founding)
             found = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
             advice = _ADVICE if self._may_found else ""
             if config.advertise not in config.seeds and not config.join:
@@ -173,12 +199,7 @@ class _Waiting:
         refusals = []
         for seed in () if self._founded.done() else members:
             try:
-                return await joining.settle(
-                    replace(config, join=seed),
-                    self._new_forwarder,
-                    lambda _: (),
-                    self._own.incarnation,
-                )
+                return await self._join(replace(config, join=seed), lambda _: ())
             except joining.JoinRefusedError as refusal:
                 refusals.append(str(refusal))
                 self._report(refusals[0])
@@ -200,8 +221,9 @@ class _Waiting:
             log.warning("node.waiting: %s", why)
         self._why = why
 
-    def _open_port(self) -> None:
-        if self._may_found and self._server is None:
+    def _open_port(self, method: Method) -> None:
+        if self._server is None:
+            self._method = method
             self._config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # for admin.sock
             self._server = Server(self._port_config, self, self._tls)
             self._server.open(self, self, None, None)
@@ -228,19 +250,28 @@ class _Waiting:
 
     def start(self, method: Method, data: bytes, call: Call) -> None:
         if method.serve is None:
-            message = f"{self._config.advertise} has no data: it waits for its cluster, or for `cluster init`"
-            call.finish(errors.status_of(error(Reason.STOPPED, message, field="seeds")))
+            call.finish(errors.status_of(self._no_data()))
             return
-        self._tasks.add(task := asyncio.create_task(self._answer(data, call)))
+        self._tasks.add(task := asyncio.create_task(self._answer(method, data, call)))
         task.add_done_callback(self._tasks.discard)
         call.on_end(task.cancel)
 
-    async def _answer(self, data: bytes, call: Call) -> None:
+    async def _answer(self, method: Method, data: bytes, call: Call) -> None:
         try:
-            answer = await self._init(convert.parsed(pb.InitClusterRequest, data), call)
+            answer = await method.serve(convert.parsed(method.request, data), call)
             call.finish(answer.SerializeToString())
         except HoldfastError as problem:
             call.finish(errors.status_of(problem))
+
+    async def _confirm(self, request: Any, _call: Call) -> pb.JoinClusterResponse:
+        """Tells the placement leader whether it has reached the node that asks to join."""
+        if request.address or request.incarnation != self._own.incarnation:
+            raise self._no_data()
+        return pb.JoinClusterResponse()
+
+    def _no_data(self) -> HoldfastError:
+        message = f"{self._config.advertise} has no data: it waits for its cluster, or for `cluster init`"
+        return error(Reason.STOPPED, message, field="seeds")
 
     async def _init(self, request: Any, call: Call) -> pb.InitClusterResponse:
         config, caller = self._config, call.caller

@@ -942,7 +942,9 @@ type ListEventsRequest struct {
 	// Only those that have happened or lasted within so many ms before now. 0: all.
 	WithinMs uint64 `protobuf:"varint,5,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
 	// As nodes ask each other: the answering node's own list, whole and unsorted. Needs the right to monitor.
-	Local         bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
+	Local bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
+	// Only those about the nodes of this host, or at this HOST:PORT. Empty: all. Release 0.4.0 ignores it.
+	Host          string `protobuf:"bytes,7,opt,name=host,proto3" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1017,6 +1019,13 @@ func (x *ListEventsRequest) GetLocal() bool {
 		return x.Local
 	}
 	return false
+}
+
+func (x *ListEventsRequest) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
 }
 
 type ListEventsResponse struct {
@@ -1171,7 +1180,9 @@ type ClusterEvent struct {
 	// The nodes that have recorded it. Empty without the right to monitor.
 	SeenBy []uint32 `protobuf:"varint,13,rep,packed,name=seen_by,json=seenBy,proto3" json:"seen_by,omitempty"`
 	// Only with `local`, of a finding: the Namespace.home that its namespace had then.
-	Home          uint32 `protobuf:"varint,14,opt,name=home,proto3" json:"home,omitempty"`
+	Home uint32 `protobuf:"varint,14,opt,name=home,proto3" json:"home,omitempty"`
+	// Of `node`, HOST:PORT. Empty: it is not known, or the caller lacks the right to monitor.
+	Address       string `protobuf:"bytes,15,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1302,6 +1313,13 @@ func (x *ClusterEvent) GetHome() uint32 {
 		return x.Home
 	}
 	return 0
+}
+
+func (x *ClusterEvent) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
 }
 
 type ListSamplesRequest struct {
@@ -2123,14 +2141,15 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\aLatency\x12\x15\n" +
 	"\x06p50_ms\x18\x01 \x01(\x01R\x05p50Ms\x12\x15\n" +
 	"\x06p90_ms\x18\x02 \x01(\x01R\x05p90Ms\x12\x15\n" +
-	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"\xa4\x01\n" +
+	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"\xb8\x01\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x1c\n" +
 	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05kinds\x18\x04 \x03(\tR\x05kinds\x12\x1b\n" +
 	"\twithin_ms\x18\x05 \x01(\x04R\bwithinMs\x12\x14\n" +
-	"\x05local\x18\x06 \x01(\bR\x05local\"\xb8\x01\n" +
+	"\x05local\x18\x06 \x01(\bR\x05local\x12\x12\n" +
+	"\x04host\x18\a \x01(\tR\x04host\"\xb8\x01\n" +
 	"\x12ListEventsResponse\x121\n" +
 	"\x06events\x18\x01 \x03(\v2\x19.holdfast.v1.ClusterEventR\x06events\x12=\n" +
 	"\rmissing_nodes\x18\x02 \x03(\v2\x18.holdfast.v1.MissingNodeR\fmissingNodes\x12\x15\n" +
@@ -2138,7 +2157,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\bhas_more\x18\x04 \x01(\bR\ahasMore\";\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xe8\x03\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\x82\x04\n" +
 	"\fClusterEvent\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -2154,7 +2173,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\v \x01(\x0e2\x1f.holdfast.v1.ClusterEvent.StateR\x05state\x12\x17\n" +
 	"\alast_ms\x18\f \x01(\x04R\x06lastMs\x12\x17\n" +
 	"\aseen_by\x18\r \x03(\rR\x06seenBy\x12\x12\n" +
-	"\x04home\x18\x0e \x01(\rR\x04home\"Y\n" +
+	"\x04home\x18\x0e \x01(\rR\x04home\x12\x18\n" +
+	"\aaddress\x18\x0f \x01(\tR\aaddress\"Y\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_ONGOING\x10\x01\x12\x0f\n" +

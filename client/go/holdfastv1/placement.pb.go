@@ -3308,6 +3308,10 @@ type JoinClusterRequest struct {
 	Ids []uint32 `protobuf:"varint,10,rep,packed,name=ids,proto3" json:"ids,omitempty"`
 	// Refused if it would replace a node without which a group has no majority. That node's disk may come back.
 	KeepsMajorities bool `protobuf:"varint,11,opt,name=keeps_majorities,json=keepsMajorities,proto3" json:"keeps_majorities,omitempty"`
+	// Before it may replace a node, the caller must prove that `address` leads to it. The placement leader sends a
+	// JoinCluster with only `incarnation` there, which just the empty node with that incarnation answers. Until it has,
+	// the join is refused with CONDITION_FAILED and this field: open the port, and ask again.
+	ConfirmsAddress bool `protobuf:"varint,12,opt,name=confirms_address,json=confirmsAddress,proto3" json:"confirms_address,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3415,6 +3419,13 @@ func (x *JoinClusterRequest) GetIds() []uint32 {
 func (x *JoinClusterRequest) GetKeepsMajorities() bool {
 	if x != nil {
 		return x.KeepsMajorities
+	}
+	return false
+}
+
+func (x *JoinClusterRequest) GetConfirmsAddress() bool {
+	if x != nil {
+		return x.ConfirmsAddress
 	}
 	return false
 }
@@ -5929,7 +5940,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05seeds\x18\x02 \x03(\tR\x05seeds\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\xa9\x03\n" +
+	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\xd4\x03\n" +
 	"\x12JoinClusterRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04http\x18\x02 \x01(\tR\x04http\x12\x12\n" +
@@ -5942,7 +5953,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\tpeer_port\x18\t \x01(\rR\bpeerPort\x12\x10\n" +
 	"\x03ids\x18\n" +
 	" \x03(\rR\x03ids\x12)\n" +
-	"\x10keeps_majorities\x18\v \x01(\bR\x0fkeepsMajorities\x1a9\n" +
+	"\x10keeps_majorities\x18\v \x01(\bR\x0fkeepsMajorities\x12)\n" +
+	"\x10confirms_address\x18\f \x01(\bR\x0fconfirmsAddress\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x02\n" +

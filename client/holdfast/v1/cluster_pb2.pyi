@@ -477,6 +477,7 @@ class ListEventsRequest(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     WITHIN_MS_FIELD_NUMBER: _builtins.int
     LOCAL_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """At most so many events, 1..1000. 0: 100."""
     node: _builtins.int
@@ -486,6 +487,8 @@ class ListEventsRequest(_message.Message):
     """Only those that have happened or lasted within so many ms before now. 0: all."""
     local: _builtins.bool
     """As nodes ask each other: the answering node's own list, whole and unsorted. Needs the right to monitor."""
+    host: _builtins.str
+    """Only those about the nodes of this host, or at this HOST:PORT. Empty: all. Release 0.4.0 ignores it."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only those of these kinds. Empty: all."""
@@ -499,10 +502,11 @@ class ListEventsRequest(_message.Message):
         kinds: _abc.Iterable[_builtins.str] | None = ...,
         within_ms: _builtins.int = ...,
         local: _builtins.bool = ...,
+        host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "limit", b"limit", "local", b"local", "namespace", b"namespace", "node", b"node", "within_ms", b"within_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "kinds", b"kinds", "limit", b"limit", "local", b"local", "namespace", b"namespace", "node", b"node", "within_ms", b"within_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -615,6 +619,7 @@ class ClusterEvent(_message.Message):
     LAST_MS_FIELD_NUMBER: _builtins.int
     SEEN_BY_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """When it happened or began, ms since 1970."""
     kind: _builtins.str
@@ -637,6 +642,8 @@ class ClusterEvent(_message.Message):
     last_ms: _builtins.int
     home: _builtins.int
     """Only with `local`, of a finding: the Namespace.home that its namespace had then."""
+    address: _builtins.str
+    """Of `node`, HOST:PORT. Empty: it is not known, or the caller lacks the right to monitor."""
     @_builtins.property
     def seen_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes that have recorded it. Empty without the right to monitor."""
@@ -658,10 +665,11 @@ class ClusterEvent(_message.Message):
         last_ms: _builtins.int = ...,
         seen_by: _abc.Iterable[_builtins.int] | None = ...,
         home: _builtins.int = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "group", b"group", "home", b"home", "job", b"job", "kind", b"kind", "last_ms", b"last_ms", "namespace", b"namespace", "node", b"node", "seen_by", b"seen_by", "severity", b"severity", "state", b"state", "text", b"text", "time_ms", b"time_ms", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "count", b"count", "group", b"group", "home", b"home", "job", b"job", "kind", b"kind", "last_ms", b"last_ms", "namespace", b"namespace", "node", b"node", "seen_by", b"seen_by", "severity", b"severity", "state", b"state", "text", b"text", "time_ms", b"time_ms", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

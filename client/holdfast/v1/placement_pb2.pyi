@@ -1690,6 +1690,7 @@ class JoinClusterRequest(_message.Message):
     PEER_PORT_FIELD_NUMBER: _builtins.int
     IDS_FIELD_NUMBER: _builtins.int
     KEEPS_MAJORITIES_FIELD_NUMBER: _builtins.int
+    CONFIRMS_ADDRESS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Addresses at which the node will serve gRPC and HTTP, HOST:PORT."""
     http: _builtins.str
@@ -1704,6 +1705,11 @@ class JoinClusterRequest(_message.Message):
     """As in Node. Other values than 0 need feature level 1."""
     keeps_majorities: _builtins.bool
     """Refused if it would replace a node without which a group has no majority. That node's disk may come back."""
+    confirms_address: _builtins.bool
+    """Before it may replace a node, the caller must prove that `address` leads to it. The placement leader sends a
+    JoinCluster with only `incarnation` there, which just the empty node with that incarnation answers. Until it has,
+    the join is refused with CONDITION_FAILED and this field: open the port, and ask again.
+    """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -1726,10 +1732,11 @@ class JoinClusterRequest(_message.Message):
         peer_port: _builtins.int = ...,
         ids: _abc.Iterable[_builtins.int] | None = ...,
         keeps_majorities: _builtins.bool = ...,
+        confirms_address: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "ids", b"ids", "incarnation", b"incarnation", "keeps_majorities", b"keeps_majorities", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "confirms_address", b"confirms_address", "http", b"http", "ids", b"ids", "incarnation", b"incarnation", "keeps_majorities", b"keeps_majorities", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -63,10 +63,15 @@ async def _propose(leading: Any, command: commands.Command, dry_run: bool) -> An
     return result
 
 
+async def _answered(*_, **__):
+    """A node that joins is reached at its address."""
+
+
 _HANDLERS = PlacementAdmin(
     SimpleNamespace(cluster_id="test", node=1, is_connected=bool, address_of=str, now=float),
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
     SimpleNamespace(handler=lambda act: act, propose=_propose),
+    SimpleNamespace(ask=_answered),
 ).handlers()
 _CONTROLLER = SimpleNamespace(
     progress={},

@@ -12,17 +12,19 @@ from typing import Any
 from holdfast._shared import system
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text
-from holdfast.errors import NoQuorumError, Reason, error
+from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE, ROLE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
 from holdfast_node.feature_levels import MIRRORS_LEVEL
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids, labels_of
+from holdfast_node.placement.cluster import START_OR_RECOVER, Node, Refusal, ids, labels_of
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_problem, too_old
 from holdfast_node.placement.plan import Shape
@@ -40,6 +42,8 @@ from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
+CONFIRM_TIMEOUT_S = 1.0
+"""For a new node to answer at its address. The node that has forwarded its join waits twice as long."""
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
 PLANS_DEFAULT = 100
 PLANS_MAX = 1000
@@ -50,10 +54,13 @@ BY_ADMIN = "requested by an administrator"
 class PlacementAdmin:
     """Handlers of these methods."""
 
-    def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls) -> None:
+    def __init__(
+        self, context: NodeContext, core: NodeCore, leader: LeaderCalls, forwarder: Forwarder
+    ) -> None:
         self._context = context
         self._core = core
         self._leader = leader
+        self._forwarder = forwarder
         self._replacing = asyncio.Lock()
 
     def handlers(self) -> dict[str, Handler]:
@@ -167,16 +174,42 @@ class PlacementAdmin:
 
     async def _join_in_turn(self, leading: Leading, request: Any) -> Any:
         """Two empty nodes must not each count on the node that the other one replaces."""
+        is_reached = await self._is_reached(leading.state, request)  # a silent address must not hold the turn
         if not request.keeps_majorities:
-            return await self._join(leading, request)
+            return await self._join(leading, request, is_reached=is_reached)
         async with self._replacing:
             context = self._context
             up = {node for node in leading.state.nodes if node == context.node or context.is_connected(node)}
             check_majorities(leading.state, request, up)
-            return await self._join(leading, request)
+            return await self._join(leading, request, is_reached=is_reached)
 
-    async def _join(self, leading: Leading, request: Any) -> Any:
+    async def _is_reached(self, state: PlacementState, request: pb.JoinClusterRequest) -> bool:
+        """Whether a node that would replace another one answers at that node's address."""
+        there = _replaced_by(state, request)
+        if there is None or not request.confirms_address or self._is_running(there):
+            return False
+        question = pb.JoinClusterRequest(incarnation=request.incarnation)  # any member refuses it
+        try:
+            await self._forwarder.ask(there.address, question, CONFIRM_TIMEOUT_S, metadata=())
+        except HoldfastError:
+            return False
+        return True
+
+    def _is_running(self, node: Node) -> bool:
+        """Whether it is up at the address that the placement group has stored."""
+        context = self._context
+        is_up = node.id == context.node or context.is_connected(node.id)
+        return is_up and context.address_of(node.id) == node.address
+
+    async def _join(self, leading: Leading, request: Any, *, is_reached: bool) -> Any:
         self._check_join(leading.state, request)
+        if request.confirms_address and not is_reached and (there := _replaced_by(leading.state, request)):
+            message = (
+                f"it would replace node {there.id}, but node {self._context.node} does not reach it at"
+                f" {there.address}. If this machine has the configuration of another host, correct"
+                " `advertise`. Otherwise make that address lead here, and open its port"
+            )
+            raise error(Reason.CONDITION_FAILED, message, field=UNCONFIRMED)
         command = commands.JoinNode(
             placement_convert.address_of(request), request.incarnation, 0, request.http, request.zone,
             labels_of(request.labels), request.weight, request.program_level if leading.state.level else 0,
@@ -232,7 +265,7 @@ class PlacementAdmin:
         # a new node at that address would otherwise replace it.
         if returns and not (is_up and context.address_of(there.id) != request.address):
             raise placement_convert.refusal(address_taken(request.address, there.id))
-        if is_up and not returns and context.address_of(there.id) == request.address:
+        if not returns and self._is_running(there):
             message = (
                 f"node {there.id} is running at {request.address}, and a new node there would replace it:"
                 " correct `advertise`, or stop that node first"
@@ -486,13 +519,20 @@ def _rights_notes(leading: Leading, name: str) -> list[str]:
     return [warning]
 
 
+def _replaced_by(state: PlacementState, request: pb.JoinClusterRequest) -> Node | None:
+    """The member whose place a node with a new data directory would take."""
+    there = state.at_address(request.address)
+    is_known = any(node.incarnation == request.incarnation for node in state.nodes.values())
+    return None if there is None or there.expected or is_known else there
+
+
 def check_majorities(state: PlacementState, request: pb.JoinClusterRequest, up: set[int]) -> None:
     """Raises HoldfastError if a group has no majority without the node that would be replaced.
 
     Only nodes that are up count: one that is down may be lost, while this disk is only not mounted.
     """
-    there = state.at_address(request.address)
-    if there is None or any(node.incarnation == request.incarnation for node in state.nodes.values()):
+    there = _replaced_by(state, request)
+    if there is None:
         return
     left = (state.members().keys() & up) - {there.id}
     for row in (state.placement, *state.shards.values()):

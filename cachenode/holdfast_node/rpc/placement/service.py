@@ -74,7 +74,7 @@ class PlacementService:
         self._core = core
         self._forwarder = forwarder
         self.leader = leader = LeaderCalls(context, core, forwarder)
-        self.admin = PlacementAdmin(context, core, leader)
+        self.admin = PlacementAdmin(context, core, leader, forwarder)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._usage = UsageCalls(context, core, forwarder)
         self._digests = DigestComputer()

@@ -73,6 +73,8 @@ class Recorder:
         self._connected_at = {core.node: -math.inf}
         self._met: set[int] = set()
         self._versions: dict[int, str] = {}
+        self._addresses: dict[int, str] = {}  # also of nodes that have left
+        self._addressed_changes = -1
         self._terms = {number: group.term for number, group in core.driver.groups.items()}
         self._leader_changes = 0, 0  # the groups, and the sum of their changes
         self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
@@ -97,6 +99,7 @@ class Recorder:
             self._note_cluster([node.id for node in nodes], now_ms)
         self._note_elections(now, now_ms)
         self._note_plans(now_ms)
+        self._note_addresses(nodes)
         self._sample(now, now_ms)
         if is_urgent or now >= self._saved_at + SAVE_S:
             diary.save()
@@ -136,6 +139,14 @@ class Recorder:
                     event = version_event(number, before, node.version)
                     event.time_ms = now_ms
                     self._events.add(event)
+
+    def _note_addresses(self, nodes: Sequence[NodeView]) -> None:
+        """Each event keeps the address of its node, so that it still names the host after a removal."""
+        self._addresses |= {node.id: node.address for node in nodes}
+        if self._addressed_changes != self._events.changes:
+            self._addressed_changes = self._events.changes
+            for event in self._events.events:
+                event.address = event.address or self._addresses.get(event.node, "")
 
     def _note_cluster(self, members: list[int], now_ms: int) -> None:
         memo, level = self._diary.memo, self._core.level

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
+from holdfast._shared.hosts import is_named
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
@@ -83,10 +84,15 @@ class EventsService:
         found = await asyncio.shield(self._shared)  # others wait for it, too
         now_ms, wanted = self._diary.now_ms(), set(request.kinds)
         answer = pb.ListEventsResponse(now_ms=now_ms, missing_nodes=_missing(found.missing, grants))
+        addresses = (
+            {event.address for event in found.events} if request.host and grants.may_monitor else set()
+        )
+        named = {address for address in addresses if is_named(request.host, address)}
         for event in found.events:
             last_ms = max(now_ms, event.time_ms) if event.state == ONGOING else event.last_ms
             if (
                 request.node not in (0, event.node)
+                or (request.host and event.address not in named)
                 or namespace not in ("", event.namespace)
                 or (wanted and event.kind not in wanted)
                 or (request.within_ms and now_ms - last_ms > request.within_ms)
@@ -100,6 +106,7 @@ class EventsService:
             answer.events[-1].last_ms, answer.events[-1].home = last_ms, 0
             if not grants.may_monitor:
                 answer.events[-1].ClearField("seen_by")
+                answer.events[-1].ClearField("address")
         return answer
 
     def _own_events(self) -> pb.ListEventsResponse:
@@ -115,10 +122,18 @@ class EventsService:
             began = system.thread_cpu()
             answers[self._context.node] = self._own_events()
             events = merged({node: answer.events for node, answer in sorted(answers.items())})
+            self._add_addresses(events)
             shared_s = max(shared_s, SHARED_FACTOR * (system.thread_cpu() - began))
             return _Merged(events, missing)
         finally:
             asyncio.get_running_loop().call_later(shared_s, self._forget)
+
+    def _add_addresses(self, events: list[Event]) -> None:
+        """For events that are very new, were made by merging, or come from an earlier release."""
+        known = {event.node: event.address for event in events if event.address}
+        known |= {node.id: node.address for node in self._core.addresses.nodes()}
+        for event in events:
+            event.address = event.address or known.get(event.node, "")
 
     def _forget(self) -> None:
         self._shared = None

@@ -326,7 +326,8 @@ def recorder_of(diary, is_up, groups=()):
     core.driver.groups, core.driver.wall_offsets_ms = dict(groups), lambda: {3: 0}
 
     def nodes():
-        return [SimpleNamespace(id=n, is_up=up, version="") for n, up in {3: True, 4: True, **is_up}.items()]
+        states = {3: True, 4: True, **is_up}
+        return [SimpleNamespace(id=n, address=f"h:{n}", is_up=up, version="") for n, up in states.items()]
 
     recorder = Recorder(diary, core, nodes, Mock())
     recorder._sample = lambda *_: None
@@ -409,6 +410,7 @@ def service_of(homes, ask=None):
     diary = SimpleNamespace(events=EventList(), ring=Ring(), now_ms=lambda: 2 * STEP_MS)
     context = Mock(node=1, now=lambda: 0.0, wall_ms=diary.now_ms)
     core = Mock(namespaces={name: Namespace(name, home=home) for name, home in homes.items()})
+    core.addresses.nodes.return_value = []
     core.addresses.peers_of.return_value = [2] if ask else []
     return service.EventsService(context, core, Mock(ask=ask), diary).handlers(), diary
 

@@ -370,7 +370,9 @@ def sent_on(
             for peer in peers:
                 if peer not in silent:
                     await stack.enter_async_context(peer.serving())
-            handler: Any = PlacementAdmin(served, core, LeaderCalls(served, core, forwarder)).handlers()[verb]
+            handler: Any = PlacementAdmin(
+                served, core, LeaderCalls(served, core, forwarder), forwarder
+            ).handlers()[verb]
             caller: Any = SimpleNamespace(forwarded=lambda: "ann:1 7")
             call = Call(caller, time.monotonic(), 30)
             call.is_forwarded = is_forwarded
