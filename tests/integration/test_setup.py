@@ -446,6 +446,39 @@ def test_prepare_refuses_what_would_make_another_cluster(words, says, tmp_path, 
     assert {file: file.read_bytes() for file in tmp_path.rglob("*.*")} == before
 
 
+@pytest.mark.parametrize(
+    ("hosts", "says"),
+    [
+        ("a b", "Name a third host"),
+        ("localhost b c", "cannot reach localhost"),
+        ("[::1] b c", "cannot reach ::1"),
+        ("a a:7402 b c", "both need port 7402 if"),
+        ("a a:7500 b c", "both need port 7400."),
+        ("a b c", None),
+        ("a a:7700 a:8000", None),
+        ("127.0.0.1 127.0.0.2 127.0.0.3", None),
+    ],
+)
+def test_prepare_warns_of_hosts_that_will_hardly_work(hosts, says, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    runner = CliRunner(env={"HOLDFAST_CONFIG": str(tmp_path / "contexts.toml")})
+
+    ended = runner.invoke(root, f"cluster prepare prod {hosts}")
+
+    assert (ended.exit_code, ended.output.count("warning:")) == (0, 1 if says else 0)
+    assert (says or "") in ended.output
+
+
+def test_prepare_takes_the_new_hosts_of_a_cluster_that_has_moved(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    runner = CliRunner(env={"HOLDFAST_CONFIG": str(tmp_path / "contexts.toml")})
+    assert runner.invoke(root, "cluster prepare prod a b c d e f").exit_code == 0
+
+    assert "add --replace" in runner.invoke(root, "cluster prepare prod d e f").output
+    assert runner.invoke(root, "cluster prepare prod d e f --replace").exit_code == 0
+    assert '"d:7400,e:7400,f:7400"' in (tmp_path / "contexts.toml").read_text()
+
+
 def test_prepare_changes_nothing_for_another_order_or_without_the_zones(tmp_path, monkeypatch):
     """A host that is installed again would otherwise join without its zone."""
     monkeypatch.chdir(tmp_path)

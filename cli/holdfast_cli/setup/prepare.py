@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import ipaddress
+import itertools
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from holdfast._shared.hosts import HOSTS_MIN, PEER_PORT_ABOVE
 
 from holdfast_cli import certs, context_file
 from holdfast_cli.commands import CommandError, Options, output_option
@@ -43,8 +46,14 @@ _HOST: Final = re.compile(rf"(?:\[([0-9a-fA-F:]+)\]|(\w[\w.-]{{0,199}}))(?::([0-
     "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
     help="Folder of the CA, the certificates and the files. Default: ./certs.",
 )  # fmt: skip
+@click.option(
+    "--replace", is_flag=True,
+    help="The cluster has moved: accept a list that leaves out half of its present hosts, or more.",
+)  # fmt: skip
 @output_option
-def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str, ...], folder: Path) -> None:
+def prepare(
+    options: Options, name: str, hosts: tuple[str, ...], also: tuple[str, ...], folder: Path, replace: bool
+) -> None:
     """Makes a file for each host of the cluster NAME, with its configuration and certificate.
 
     HOSTS are all hosts of the cluster, each as HOST[:PORT][=ZONE], by the names under which nodes and clients
@@ -56,7 +65,7 @@ def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str
     if not re.fullmatch(_NAME, name):
         raise click.UsageError(f"{name!r}: the name of a cluster has 1 to 64 of A-Z a-z 0-9 . _ -")
     named = _parsed(hosts)
-    left_out = _check_context(name, named, folder)
+    left_out = _check_context(name, named, folder, has_moved=replace)
     zones = _earlier_zones(name, folder)
     named = [host._replace(zone=host.zone or zones.get(host.address, "")) for host in named]
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -72,9 +81,12 @@ def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str
         for field, file in (("ca", "ca.crt"), ("cert", f"{ADMIN}.crt"), ("key", f"{ADMIN}.key")):
             table.setdefault(f"tls_{field}", str((folder / file).absolute()))
         context = "" if document.setdefault("current", name) == name else f" --context {name}"
-    print_rows(options, rows, {"ADDRESS": "address", "FILE": "file", "CHANGED": "changed"})
+    warnings = list(_doubts(named))
     if left_out:
-        warn(options, f"the context and the files no longer name {', '.join(left_out)}")
+        warnings.append(f"the context and the files no longer name {', '.join(left_out)}")
+    columns = {"ADDRESS": "address", "FILE": "file", "CHANGED": "changed"}
+    print_rows(options, [row | {"warnings": warnings} for row in rows], columns)
+    warn(options, *warnings)
     then = "" if context_file.init_state(name) else f", then `holdfast cluster init{context}` here"
     remark(options, f"Next: copy each file to its host and run `holdfast node install FILE` there{then}")
 
@@ -98,7 +110,45 @@ def _parsed(texts: Sequence[str]) -> list[Host]:
     return list(hosts.values())
 
 
-def _check_context(name: str, hosts: Sequence[Host], folder: Path) -> list[str]:
+def _doubts(hosts: Sequence[Host]) -> Iterator[str]:
+    """What is probably a mistake. None is refused: each works with tunnels, containers or edited files."""
+    names = list(dict.fromkeys(host.name for host in hosts))
+    if len(names) == 2:
+        yield (
+            "with two hosts, one has the majority of each shard: its loss stops the shard, and can lose"
+            " writes. Name a third host"
+        )
+    local = [name for name in names if _is_loopback(name)]
+    if 0 < len(local) < len(names):
+        yield f"the other hosts cannot reach {', '.join(local)}: use the name that it has in their network"
+    most = HOSTS_MAX // (max(len(hosts), HOSTS_MIN) + 1) or 1  # as `processes = "auto"` on a large host
+    for one, other in itertools.combinations(hosts, 2):
+        if one.name != other.name:
+            continue
+        counts = (count for count in range(1, most + 1) if _ports(one, count) & _ports(other, count))
+        if count := next(counts, 0):
+            when = f' if `processes = "auto"` finds {count} cores or more' if count > 1 else ""
+            port = min(_ports(one, count) & _ports(other, count))
+            yield (
+                f"{one.address} and {other.address} both need port {port}"
+                f"{when}. Name the host once, since it runs a node for each core, or choose ports 300 apart"
+            )
+
+
+def _is_loopback(name: str) -> bool:
+    try:
+        return ipaddress.ip_address(name).is_loopback
+    except ValueError:
+        return name == "localhost"
+
+
+def _ports(host: Host, processes: int) -> set[int]:
+    """The shared port, and for each process the main port, the HTTP port and the port for other nodes."""
+    firsts = (host.port, host.port + 100, host.port + PEER_PORT_ABOVE)
+    return {host.port - 100, *(first + above for first in firsts for above in range(processes))}
+
+
+def _check_context(name: str, hosts: Sequence[Host], folder: Path, *, has_moved: bool) -> list[str]:
     """A second CA, or a list without most present hosts, would make another cluster of that name.
 
     Returns the present hosts that are left out.
@@ -115,8 +165,11 @@ def _check_context(name: str, hosts: Sequence[Host], folder: Path) -> list[str]:
         )
     present = set(known.endpoints.split(","))
     left_out = sorted(present - {host.address for host in hosts})
-    if 2 * len(left_out) >= len(present):
-        raise CommandError(f"the cluster {name} is at {known.endpoints}: name all its hosts. {other_way}")
+    if 2 * len(left_out) >= len(present) and not has_moved:
+        raise CommandError(
+            f"the cluster {name} is at {known.endpoints}: name all its hosts. If it has left"
+            f" {', '.join(left_out)}, add --replace. {other_way}"
+        )
     return left_out
 
 
