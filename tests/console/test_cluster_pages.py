@@ -232,3 +232,13 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
         page.goto(rights_cluster.url(view))
         expect(page.get_by_text(f"You do not have the right to see {what}")).to_be_visible()
     assert refused == []
+
+
+def test_nodes_and_events_name_their_hosts(cluster, page):
+    page.goto(cluster.url("nodes"))
+    expect(cells(page, "Hosts", "Host")).to_have_text(["127.0.0.1"])
+
+    page.get_by_role("table", name="Hosts").get_by_role("link", name="Events").click()
+
+    expect(cells(page, "Events", "Host").first).to_have_text("127.0.0.1")
+    expect(page.get_by_role("combobox", name="Host")).to_have_value("127.0.0.1")

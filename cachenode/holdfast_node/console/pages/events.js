@@ -15,11 +15,12 @@ import {
   Select,
   setParams,
   Table,
+  Text,
   useCall,
   usePoll,
   useStatus,
 } from "../kit.js";
-import { UNKNOWN } from "./cluster/cells.js";
+import { hostOf, hostsOf, UNKNOWN } from "./cluster/cells.js";
 import { mayMonitor } from "./cluster/sections.js";
 import { subjectOf, TONES } from "./overview/findings.js";
 
@@ -27,6 +28,7 @@ const POLL_MS = 5000;
 const DAY_MS = 86_400_000;
 const LIMIT = 300;
 const RECENT_MAX = 6;
+const HOST_MAX = 24;
 const LABELS = {
   "node-started": "Started",
   "node-stopped": "Stopped",
@@ -85,6 +87,11 @@ const columnsOf = (nowMs) => [
       <span class="muted small event-age">${format.ago(whenOf(event), Number(nowMs))}</span></span>`,
   },
   { title: "What happened", wide: true, cell: what },
+  {
+    title: "Host",
+    cell: (event) =>
+      event.address ? html`<span class="nowrap"><${Text} max=${HOST_MAX} value=${hostOf(event)} /></span>` : UNKNOWN,
+  },
   { title: "Kind", cell: badge },
   { title: "Lasted", cell: (event) => html`<span class="nowrap">${lasted(event)}</span>` },
 ];
@@ -126,14 +133,18 @@ export function EventsPage({ params }) {
   const status = useStatus().data;
   const show = Object.hasOwn(FILTERS, params.show ?? "") ? (params.show ?? "") : "";
   const node = /^\d{1,9}$/.test(params.node) ? params.node : "";
-  const request = { limit: LIMIT, kinds: FILTERS[show].kinds, node: Number(node) };
+  const host = params.host ?? "";
+  const request = { limit: LIMIT, kinds: FILTERS[show].kinds, node: Number(node), host };
   const query = useCall("Cluster/ListEvents", request, { everyMs: POLL_MS });
   const isLimited = status && !mayMonitor(status);
 
   const ids = new Set(["", ...(status?.nodes ?? []).map(({ id }) => String(id)), node]);
+  const hosts = new Set(["", ...hostsOf(status?.nodes ?? []).map(({ name }) => name), host]);
   const filters = html`
     <${Select} label="Kind" hideLabel value=${show} onChange=${(chosen) => setParams({ show: chosen })}
       options=${Object.entries(FILTERS).map(([value, { label }]) => ({ value, label }))} />
+    <${Select} label="Host" hideLabel value=${host} onChange=${(chosen) => setParams({ host: chosen })}
+      options=${[...hosts].map((value) => ({ value, label: value ? plain(value, HOST_MAX) : "All hosts" }))} />
     <${Select} label="Node" hideLabel value=${node} onChange=${(chosen) => setParams({ node: chosen })}
       options=${[...ids].map((value) => ({ value, label: value ? `Node ${value}` : "All nodes" }))} />
   `;

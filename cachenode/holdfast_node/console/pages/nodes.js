@@ -1,5 +1,6 @@
 // The page "Nodes": all nodes, and one with its shards.
 import {
+  Badge,
   Card,
   Chart,
   Commands,
@@ -18,8 +19,9 @@ import {
   useLastHour,
   useStatus,
 } from "../kit.js";
-import { atLeast, figure, Gauge, isOn, isUp, listed, nodeLink, UNKNOWN } from "./cluster/cells.js";
+import { atLeast, figure, Gauge, hostOf, hostsOf, isOn, isUp, listed, nodeLink, UNKNOWN } from "./cluster/cells.js";
 import {
+  hasBadDisk,
   isCordoned,
   isDrained,
   isHeard,
@@ -105,6 +107,38 @@ function columnsOf(status) {
   ];
 }
 
+function hostStateOf({ nodes }, status) {
+  const count = (tone, text, test) => {
+    const found = nodes.filter(test).length;
+    return (
+      found > 0 &&
+      html`<${Badge} tone=${tone}>${found < nodes.length ? `${found} ${text}` : format.capitalized(text)}<//>`
+    );
+  };
+  const badges = [
+    count("bad", "down", (node) => !isUp(node)),
+    count("bad", "with a bad disk", hasBadDisk),
+    count("warn", "draining", (node) => node.draining),
+    count("info", "cordoned", (node) => isCordoned(node, status)),
+  ].filter(Boolean);
+  return html`<span class="row">${badges.length > 0 ? badges : count("ok", "up", isUp)}</span>`;
+}
+
+/** Only where it says more than the list of nodes. */
+function Hosts({ status }) {
+  const members = membersOf(status).filter((node) => !node.replaced);
+  const hosts = hostsOf(members);
+  if (hosts.length === members.length) return null;
+  const columns = [
+    { title: "Host", cell: ({ name }) => optional(name), sort: ({ name }) => name },
+    { title: "State", cell: (host) => hostStateOf(host, status) },
+    { title: "Nodes", wide: true, cell: ({ nodes }) => listed(nodes.map(({ id }) => nodeLink(id))) },
+    figure("Replicas", ({ nodes }) => format.sum(nodes, (node) => node.replicas)),
+    { title: "History", cell: ({ name }) => html`<a href=${href("events", { host: name })}>Events</a>` },
+  ];
+  return html`<${Card} flush><${Table} label="Hosts" columns=${columns} rows=${hosts} rowKey=${({ name }) => name} /><//>`;
+}
+
 function Summary({ status }) {
   const nodes = membersOf(status);
   const up = nodes.filter(isUp);
@@ -160,6 +194,7 @@ function AllNodes() {
     <${OwnFindings} status=${status} concerns=${(finding) => finding.node && !finding.group} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Summary} status=${status} />
+    <${Hosts} status=${status} />
     <${Card} flush><${Table} label="Nodes" columns=${columnsOf(status)} rows=${status.nodes} rowKey=${(node) => node.id} /><//>
     ${status.nodes.length <= CHARTED_NODES_MAX && html`<${Charts} nodes=${status.nodes} points=${points} />`}
   `;
@@ -172,8 +207,10 @@ function factsOf(node, status) {
   const labels = Object.entries(node.labels ?? {}).map(
     ([name, value]) => html`<${Text} mono value="${name}=${value}" />`,
   );
+  const siblings = status.nodes.filter((other) => other.id !== node.id && hostOf(other) === hostOf(node));
   return [
     ["Address", optional(node.address)],
+    siblings.length > 0 && ["On the same host", listed(siblings.map(({ id }) => nodeLink(id)))],
     ["Metrics and probes", optional(node.http)],
     ["Version", optional(node.version)],
     ["Uptime", uptimeOf(node)],
@@ -191,6 +228,8 @@ function commandsOf(node, status) {
   const removal = ["Remove it from the cluster", `node remove ${node.id}`];
   if (node.expected) return [removal];
   const isHeld = node.draining || isCordoned(node, status);
+  // An address comes from a node, and must not put anything else into a command line.
+  const host = /^\w[\w.:-]*$/.test(hostOf(node)) && hostsOf(status.nodes).length > 1 && hostOf(node);
   return [
     ["Show it with its replicas", `node show ${node.id}`],
     isHeld
@@ -198,6 +237,8 @@ function commandsOf(node, status) {
       : ["Keep the planner away during a restart", `node cordon ${node.id} --for 10m`],
     !node.draining && ["Move all replicas off it", `node drain ${node.id} --wait`],
     isDrained(node) && removal,
+    host && ["Before a restart of its host", `node cordon ${host}`],
+    host && ["After the restart, wait for its host", `node uncordon ${host}`],
   ];
 }
 

@@ -16,6 +16,16 @@ export const isHealthy = (shard) => shard.state === "STATE_HEALTHY";
 export const isUp = (node) => node.state === "STATE_UP";
 export const isOn = (shard, node) => shard.replicas.some((replica) => replica.node === node);
 
+/** As `host_of` in holdfast/_shared/hosts.py. */
+export const hostOf = ({ address = "" }) => address.replace(/^\[|\.?\]?:\d+$/g, "").toLowerCase();
+
+/** Each host with its nodes, by name. */
+export const hostsOf = (nodes) =>
+  [...new Set(nodes.map(hostOf))]
+    .filter(Boolean)
+    .sort((a, b) => a.localeCompare(b, "en", { numeric: true }))
+    .map((name) => ({ name, nodes: nodes.filter((node) => hostOf(node) === name) }));
+
 export const stateBadge = (state) =>
   html`<${Badge} tone=${toneOf(state)}>${format.capitalized(format.words(state, "STATE"))}<//>`;
 export const nodeLink = (id) => html`<a class="nowrap" href=${href("nodes", { id })}>Node ${id}</a>`;
