@@ -24,6 +24,7 @@ _COUNT = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMG]?)\Z")
 _ZERO = re.compile(r"0+(?:\.0+)?\s*[a-z]*\Z", re.IGNORECASE)
 _BITS = re.compile(r"[KMGT]i?b")
 _HASH = re.compile(r"[0-9a-fA-F]{1,16}\Z")
+_HOST = re.compile(r"[\w.:%\[\]-]{1,256}\Z")
 _POWERS = {"k": 1, "m": 2, "g": 3, "t": 4}
 
 _NUMBER = r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)"
@@ -197,6 +198,27 @@ NODE_IDS = Parsed("ids", _node_ids)
 LABEL = Parsed("name=value", _label)
 # Ids of groups, nodes and plans start at 1.
 ID = click.IntRange(min=1)
+
+
+class NodeOrHost(click.IntRange):
+    """A number is the id of a node. Other text is a host or an address, and stays text: admin/hosts.py."""
+
+    def __init__(self, most: int | None = None, *, least: int | None = 1) -> None:
+        super().__init__(least, most)
+        if least is None and most is None:
+            self.name = click.INT.name
+
+    def get_metavar(self, *_: object, **__: object) -> str:
+        return "NODE|HOST"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            int(value)
+        except ValueError:
+            if not _HOST.match(value):
+                self.fail(f"{value!r} is not a node id, a host or HOST:PORT", param, ctx)
+            return value
+        return super().convert(value, param, ctx)
 
 
 class CountOrAuto(click.IntRange):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-import click
+from typing import TYPE_CHECKING
 
+import click
+from holdfast._shared.hosts import host_of, is_named
+
+from holdfast_cli.admin import hosts
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options
-from holdfast_cli.lazy import cluster_pb2
+from holdfast_cli.lazy import cluster_pb2, survey
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -17,11 +21,18 @@ from holdfast_cli.output import (
     remark,
     time_text,
 )
-from holdfast_cli.parameters import MILLISECONDS
+from holdfast_cli.parameters import MILLISECONDS, NodeOrHost
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
+    from holdfast.v1.cluster_pb2 import ListEventsRequest, ListEventsResponse
 
 EXAMPLES = """
 # What has happened lately
 $ holdfast cluster events
+
+# What has happened to the nodes of one host
+$ holdfast cluster events --node cache-3
 
 # All crashes of the last day, with all fields
 $ holdfast cluster events --kind node-crashed --since 1d -o json
@@ -45,8 +56,25 @@ def _lasted(event: Fields) -> str | None:
     return texts.get(event["state"])
 
 
+async def _about_host(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
+    """A removed host is known only by its events. A node of 0.4.0 answers with those of all hosts."""
+    nodes, _ = await survey.nodes(admin)
+    addresses = {node.id: node.address for node in nodes}
+    answer = await admin.list_events(request)
+    for event in answer.events:
+        event.address = event.address or addresses.get(event.node, "")
+    own = [event for event in answer.events if is_named(request.host, event.address)]
+    if not own:
+        hosts.named(request.host, nodes)  # refuses an unknown host
+    return cluster_pb2.ListEventsResponse(
+        events=own, missing_nodes=answer.missing_nodes, now_ms=answer.now_ms, has_more=answer.has_more
+    )
+
+
 @click.option("--since", type=MILLISECONDS, help="Only what has happened or lasted in this time, such as 2h.")
-@click.option("--node", type=click.IntRange(1, _ID_MAX), help="Only events about this node.")
+@click.option(
+    "--node", type=NodeOrHost(_ID_MAX), help="Only events about this node, or the nodes of this host."
+)
 @click.option("-n", "--namespace", help="Only events about this namespace.")
 @click.option("--kind", "kinds", multiple=True, help="Only this kind, such as node-crashed. Repeatable.")
 @click.option(
@@ -56,7 +84,7 @@ def _lasted(event: Fields) -> str | None:
 def events(
     options: Options,
     since: int | None,
-    node: int | None,
+    node: int | str | None,
     namespace: str | None,
     kinds: tuple[str, ...],
     limit: int,
@@ -70,15 +98,21 @@ def events(
     It works without a majority. It names the nodes that do not answer: what only they have seen is missing.
     """
     request = cluster_pb2.ListEventsRequest(
-        limit=limit, node=node or 0, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
+        limit=limit, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
         within_ms=0 if since is None else min(max(1, since), _MS_MAX),
     )  # fmt: skip
-    answer = ask(options, lambda admin: admin.list_events(request))
-    rows = [json_fields(event, _FIELDS) for event in answer.events]
+    if isinstance(node, str):
+        request.host = node
+        answer = ask(options, lambda admin: _about_host(admin, request))
+    else:
+        request.node = node or 0
+        answer = ask(options, lambda admin: admin.list_events(request))
+    rows = [json_fields(event, _FIELDS) | {"host": host_of(event.address) or None} for event in answer.events]
     columns: Columns[Fields] = {
         "TIME": lambda row: time_text(_when_ms(row)),
         "AGE": lambda row: age_text((answer.now_ms - _when_ms(row)) / 1000),
-        "KIND": ("kind", one_line), "LASTED": _lasted, "WHAT": ("text", one_line),
+        "KIND": ("kind", one_line), "LASTED": _lasted, "HOST": ("host", one_line),
+        "WHAT": ("text", one_line),
     }  # fmt: skip
     missing = [json_fields(each, "node? problem") for each in answer.missing_nodes]
     document = {"events": rows, "missing_nodes": missing, **json_fields(answer, "now_ms has_more")}

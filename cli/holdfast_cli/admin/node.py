@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared.hosts import host_of
 from holdfast._shared.status.overview import (
     Overview,
     clock_offset_ms,
@@ -14,7 +15,7 @@ from holdfast._shared.status.overview import (
     scheduling_state,
 )
 
-from holdfast_cli.admin import node_drain, node_replace, node_reset, node_settings
+from holdfast_cli.admin import hosts, node_cordon, node_drain, node_replace, node_reset, node_settings
 from holdfast_cli.admin.overview import (
     keys_text,
     memory_text,
@@ -31,6 +32,7 @@ from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
+from holdfast_cli.parameters import NodeOrHost
 from holdfast_cli.setup import install
 
 if TYPE_CHECKING:
@@ -41,8 +43,9 @@ EXAMPLES = """
 # List all nodes
 $ holdfast node list
 
-# Keep the planner from replacing node 3 while it restarts
-$ holdfast node cordon 3 --for 10m
+# Before and after a restart of the host cache-3
+$ holdfast node cordon cache-3
+$ holdfast node uncordon cache-3
 
 # Remove node 3 from the cluster
 $ holdfast node drain 3 --wait
@@ -60,6 +63,9 @@ $ holdfast node list -o json | jq '.[] | select(.id == 1) | .pid'
 _SHOW = """
 # Show node 2 and its replicas
 $ holdfast node show 2
+
+# List the nodes of a host
+$ holdfast node show cache-3
 """
 
 _COLUMNS: Columns[Node] = {
@@ -76,6 +82,7 @@ def register(root: click.Group) -> None:
     verb(group, "list", _LIST)(list_nodes)
     verb(group, "show", _SHOW)(show)
     node_settings.register(group)
+    node_cordon.register(group)
     verb(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
     verb(group, "install", install.EXAMPLES)(install.install)
     verb(group, "replace", node_replace.EXAMPLES)(node_replace.replace)
@@ -93,7 +100,22 @@ def list_nodes(options: Options) -> None:
     """
     nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
     warn(options, *warnings)
-    print_rows(options, nodes, _COLUMNS, node_fields)
+    print_rows(options, nodes, _COLUMNS, _listed_fields)
+    by_host = hosts.by_host(nodes)
+    if 1 < len(by_host) < len(nodes):
+        remark(options, *(f"host {host}: {hosts.ids_text(ids)}" for host, ids in sorted(by_host.items())))
+
+
+def _listed_fields(node: Node) -> Fields:
+    return {**node_fields(node), "host": host_of(node.address)}
+
+
+def _show_host(options: Options, name: str) -> None:
+    nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
+    own = hosts.named(name, nodes)
+    warn(options, *warnings)
+    document = {"host": name, "nodes": [node_fields(node) for node in own]}
+    print_rows(options, own, _COLUMNS, node_fields, document=document)
 
 
 def _scheduling_text(node: Node) -> str:
@@ -109,13 +131,16 @@ def _scheduling_text(node: Node) -> str:
     return text + (f", labels {labels}" if labels else "")
 
 
-@click.argument("node", type=int)
+@click.argument("node", type=NodeOrHost(least=None), metavar="NODE|HOST")
 @cluster_options
-def show(options: Options, node: int) -> None:
-    """Shows a node and its replicas.
+def show(options: Options, node: int | str) -> None:
+    """Shows a node and its replicas, or lists the nodes of a host.
 
-    They include its replica of the placement group, if it has one.
+    A node's replicas include its replica of the placement group, if it has one.
     """
+    if isinstance(node, str):
+        _show_host(options, node)
+        return
     overview = read_overview(options, with_disks=True)
     found = next((entry for entry in overview.nodes if entry.id == node), None)
     if found is None:

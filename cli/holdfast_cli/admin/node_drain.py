@@ -1,32 +1,34 @@
-"""`holdfast node drain`: moves all replicas off a node and optionally waits until it can be removed."""
+"""`holdfast node drain`: moves all replicas off a node or a host, and can wait until it has none."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Awaitable, Collection
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-import click
-from holdfast._shared.status.overview import PLANS_MAX, is_placed
-from holdfast.errors import Reason
+from holdfast._shared.hosts import HOSTS_MIN
+from holdfast._shared.status.overview import PLANS_MAX, is_placed, scheduling_state
 
+from holdfast_cli.admin import hosts
+from holdfast_cli.admin.node_cordon import CORDON_MS
 from holdfast_cli.admin.node_settings import NEXT_STEP
 from holdfast_cli.admin.overview import node_fields
 from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
-from holdfast_cli.lazy import admin_failures, survey
 from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.lazy import survey
 from holdfast_cli.output import count_text, print_change, remark, warn
-from holdfast_cli.parameters import ID
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import Node
 
 EXAMPLES = """
-# Move all replicas off node 3 and wait until it has none
-$ holdfast node drain 3 --wait
+# Move all replicas off the host cache-3 and wait until it has none
+$ holdfast node drain cache-3 --wait
 
-# Show what that would move
+# Show what a drain of node 3 would move
 $ holdfast node drain 3 --dry-run
 
 # Cancel the drain
@@ -35,52 +37,52 @@ $ holdfast node uncordon 3
 
 
 class DrainState(NamedTuple):
-    """How many replicas a node still has, and whether it is still draining.
+    """How many replicas some nodes still have, and whether all are still draining.
 
     Attributes:
-        plans: the open plans that use it. They keep its old replicas after the map has changed.
+        plans: the open plans that use them. They keep their old replicas after the map has changed.
     """
 
     replicas: int
     plans: tuple[int, ...]
     is_draining: bool
-    node: Node | None
+    nodes: list[Node]
     warnings: tuple[str, ...]
 
 
-async def read_state(admin: Connection, node: int) -> DrainState:
+async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
     """Counts replicas in the map and in the placement group's own count, and takes the larger number.
 
     Either of the two may be out of date. The placement group's replica is in neither, so it is added.
-    Raises HoldfastError when the placement group does not answer: only it knows whether the node is draining.
+    Raises HoldfastError when the placement group does not answer: only it knows whether a node is draining.
     """
     groups = await admin.get_map(pb.GetMapRequest())
     known, warnings = await survey.nodes(admin)
-    # The list has the placement group's data of all nodes, or of none if its leader does not answer. A single
-    # node may lack it: `is_placed` is false for an initial node that has never started.
-    if not any(is_placed(entry) for entry in known):
-        raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
-    found = next((entry for entry in known if entry.id == node), None)
-    mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in groups.map.shards)
-    counted = found.replicas if found is not None and is_placed(found) else 0
-    own = any(replica.node == node for replica in groups.placement.replicas)
-    plans = await _plans_using(admin, node)  # last, so that it has the plans that have changed the map
-    is_draining = found is not None and found.draining
-    return DrainState(max(mapped, counted) + own, plans, is_draining, found, warnings)
+    hosts.check_placed(known)
+    found = [entry for entry in known if entry.id in own]
+    mapped = sum(replica.node in own for shard in groups.map.shards for replica in shard.replicas)
+    counted = sum(entry.replicas for entry in found if is_placed(entry))
+    of_placement = sum(replica.node in own for replica in groups.placement.replicas)
+    plans = await _plans_using(admin, own)  # last, so that it has the plans that have changed the map
+    is_draining = bool(found) and all(entry.draining for entry in found)
+    return DrainState(max(mapped, counted) + of_placement, plans, is_draining, found, warnings)
 
 
-async def _plans_using(admin: Connection, node: int) -> tuple[int, ...]:
+async def _plans_using(admin: Connection, own: Collection[int]) -> tuple[int, ...]:
     listed = await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))
     return tuple(
         plan.id
         for plan in listed.plans
-        if any(replica.node == node for shard in (*plan.sources, *plan.targets) for replica in shard.replicas)
+        if any(replica.node in own for shard in (*plan.sources, *plan.targets) for replica in shard.replicas)
     )
 
 
-def wait_until_drained(options: Options, node: int) -> DrainState:
-    """Returns when the node can be removed. Raises CommandError when another command ended the drain."""
-    most = 0
+def wait_until_drained(options: Options, node: int | str, own: Collection[int]) -> DrainState:
+    """Returns when the nodes can be removed. Raises CommandError when another command ended the drain.
+
+    node: as the operator has named them.
+    """
+    most, name = 0, f"node {node}" if isinstance(node, int) else node
 
     def step_of(state: DrainState) -> Step:
         nonlocal most
@@ -93,8 +95,8 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
 
     state = ask(
         options,
-        lambda admin: wait_until_done(lambda: read_state(admin, node), step_of, f"draining node {node}"),
-        continues=f"node {node} continues to drain; `holdfast node drain {node} --wait` follows it,"
+        lambda admin: wait_until_done(lambda: read_state(admin, own), step_of, f"draining {name}"),
+        continues=f"{name} continues to drain; `holdfast node drain {node} --wait` follows it,"
         f" `holdfast node uncordon {node}` cancels it",
     )
     warn(options, *state.warnings)
@@ -104,18 +106,21 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
         left = f"plan {state.plans[0]} still uses it"
     else:
         return state
-    raise CommandError(f"another command cancelled the drain of node {node}; {left}", EXIT_REFUSED)
+    raise CommandError(f"another command cancelled the drain of {name}; {left}", EXIT_REFUSED)
 
 
-@click.argument("node", type=ID)
+@hosts.node_argument
 @wait_option(default=False)
 @dry_run_option
 @cluster_options
-def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
-    """Moves all replicas off a node.
+def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
+    """Moves all replicas off a node, or off all nodes of a host.
 
-    The node gets no new replicas either. `holdfast node uncordon` cancels the drain.
+    They get no new replicas either. `holdfast node uncordon` cancels the drain.
     """
+    if isinstance(node, str):
+        _drain_host(options, node, wait=wait, dry_run=dry_run)
+        return
     changed = ask(
         options, lambda admin: admin.set_node(pb.SetNodeRequest(node=node, draining=True, dry_run=dry_run)),
         writes=not dry_run, next_step=NEXT_STEP,
@@ -125,7 +130,52 @@ def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
         print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
         return
     remark(options, changed.explanation or f"node {node} is draining")
-    state = wait_until_drained(options, node)
+    state = wait_until_drained(options, node, {node})
     text = f"node {node} has no replicas"
-    print_change(options, node_fields(state.node or changed.node), text, text, dry_run=False)
+    print_change(options, node_fields(next(iter(state.nodes), changed.node)), text, text, dry_run=False)
     remark(options, f"to remove it from the cluster: holdfast node remove {node}")
+
+
+def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> None:
+    work = partial(_start_draining, name=name, dry_run=dry_run)
+    changed, warnings = ask(options, work, writes=not dry_run, next_step=NEXT_STEP)
+    if dry_run or not wait:
+        what = f"is draining; `holdfast node drain {name} --wait` waits until it has no replicas"
+        hosts.print_changed(options, name, changed, what, *warnings, dry_run=dry_run)
+        return
+    warn(options, *warnings)  # now, while the drain can be cancelled
+    state = wait_until_drained(options, name, {node.id for node in changed})
+    for_json = warnings if options.is_json else []
+    hosts.print_changed(options, name, state.nodes or changed, "has no replicas", *for_json, dry_run=False)
+    remark(options, f"to remove it from the cluster: holdfast node remove {name}")
+
+
+async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tuple[list[Node], list[str]]:
+    """Cordons the nodes first: the planner would move the first one's replicas to those not yet draining."""
+    nodes = await hosts.all_nodes(admin)
+    own = hosts.named(name, nodes)
+    takers = [node for node in own if scheduling_state(node) == "serving"]
+
+    def cordon(node: Node) -> Awaitable[Any]:
+        return admin.set_node(pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, dry_run=dry_run))
+
+    def start(node: Node) -> Awaitable[Any]:
+        cordon_ms = 0 if node in takers else None  # the operator's own cordon stays
+        request = pb.SetNodeRequest(node=node.id, draining=True, cordon_ms=cordon_ms, dry_run=dry_run)
+        return admin.set_node(request)
+
+    cordoned = await hosts.change_each(takers, cordon, "cordoned", dry_run=dry_run)
+    changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
+    return changed, _host_warnings(nodes, own)
+
+
+def _host_warnings(nodes: list[Node], own: list[Node]) -> list[str]:
+    staying = [node for node in nodes if not (node.draining or node.replaced or node.expected)]
+    left = hosts.by_host(node for node in staying if node not in own)
+    if not left:
+        return ["no other node remains that could take its replicas"]
+    if len(left) < min(HOSTS_MIN, len(hosts.by_host(staying))):
+        return [
+            f"only {' and '.join(left)} will remain, so the loss of one host can stop shards and lose writes"
+        ]
+    return []

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import is_placed
 from holdfast._shared.status.problems import spread_problems
 from holdfast.errors import HoldfastError, Reason
 
+from holdfast_cli.admin import hosts
 from holdfast_cli.admin.waiting import Step, wait_until_done
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options
-from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.lazy import shard_messages
 from holdfast_cli.output import print_result
 
 if TYPE_CHECKING:
@@ -25,16 +25,18 @@ $ holdfast node replace cache-3
 """
 
 
-@click.argument("host")
+@click.argument("host", metavar="NODE|HOST")
 @cluster_options
 def replace(options: Options, host: str) -> None:
     """Finishes the replacement of a lost disk.
 
     HOST has been started with an empty data directory, so its nodes join under new ids. This waits until they
     are up, and the replicas are complete and on distinct hosts again. It removes the former ids, but no node
-    that could still return.
+    that could still return. An id or HOST:PORT means the nodes at one address.
     """
     removed: list[int] = []
+    if host.isdecimal():
+        host = ask(options, lambda admin: _address_of(admin, int(host)))
     ask(
         options,
         lambda admin: wait_until_done(lambda: _advance(admin, host, removed), lambda step: step, host),
@@ -45,16 +47,21 @@ def replace(options: Options, host: str) -> None:
     print_result(options, {"host": host, "removed": removed}, f"all nodes of {host} are up; {former}")
 
 
+async def _address_of(admin: Connection, number: int) -> str:
+    addresses = {node.id: node.address for node in await hosts.all_nodes(admin)}
+    if number not in addresses:
+        raise CommandError(
+            f"there is no node {number}; the cluster has {hosts.ids_text(addresses)}", EXIT_REFUSED
+        )
+    return addresses[number]
+
+
 async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
     """Removes the former nodes that hold nothing. The cluster refuses the others."""
     nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
-    if not any(map(is_placed, nodes)):
-        raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
-    own = [n for n in nodes if host.lower() == n.address.lower() or _bare(host) == _host_of(n.address)]
-    if not own:
-        hosts = ", ".join(sorted({_host_of(node.address) for node in nodes}))
-        raise CommandError(f"there is no node at {host}; the hosts are {hosts}", EXIT_REFUSED)
-    others = sorted({_host_of(node.address) for node in nodes if node.replaced and node not in own})
+    hosts.check_placed(nodes)
+    own = hosts.named(host, nodes)
+    others = sorted(hosts.by_host(node for node in nodes if node.replaced and node not in own))
     if others and not removed and all(node.state == pb.Node.STATE_UP and not node.replaced for node in own):
         message = f"{host} has no former nodes, but these hosts have: {', '.join(others)}. Name one of them"
         raise CommandError(message, EXIT_REFUSED)
@@ -71,7 +78,8 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
         elif node.state != pb.Node.STATE_UP:
             waiting.append(f"node {node.id} at {node.address} is not up")
     waiting = waiting or await _crowded(admin, [node for node in nodes if not node.replaced], own)
-    return Step(len(removed), len(removed) + len(waiting), "; ".join(waiting) or "done", not waiting)
+    text = "; ".join(waiting) or "done"
+    return Step(len(removed), len(removed) + len(waiting), text, not waiting, _advice(host, own))
 
 
 async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
@@ -96,9 +104,15 @@ async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) 
     return found[:1]
 
 
-def _host_of(address: str) -> str:
-    return _bare(address.rpartition(":")[0])
-
-
-def _bare(host: str) -> str:
-    return host.strip("[]").lower()
+def _advice(host: str, own: list[pb.Node]) -> str:
+    """For nodes that are down and have no successor. They may be starting, so the wait goes on."""
+    members = [node for node in own if not node.replaced]
+    down = [node for node in members if node.state != pb.Node.STATE_UP]
+    if not down or {node.address for node in down} <= {node.address for node in own if node.replaced}:
+        return ""
+    name = host if down == members else "ID"
+    return (
+        "this waits for nodes at the same addresses. If none will start there, as when a host with another"
+        f" name has taken over, interrupt it and run `holdfast node drain {name} --wait` and"
+        f" `holdfast node remove {name}`"
+    )

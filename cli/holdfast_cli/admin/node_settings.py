@@ -1,4 +1,4 @@
-"""`holdfast node add|set|cordon|uncordon|remove`: the settings by which the planner places replicas.
+"""`holdfast node add|set|remove`: the settings by which the planner places replicas.
 
 These commands move no data themselves. The planner acts on the new settings; `holdfast plan explain` shows
 how.
@@ -6,16 +6,23 @@ how.
 
 from __future__ import annotations
 
-import time
+from functools import partial
+from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared.hosts import is_named
 
+from holdfast_cli.admin import hosts
 from holdfast_cli.admin.overview import node_fields
 from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import age_text, print_change
-from holdfast_cli.parameters import ID, LABEL, MILLISECONDS
+from holdfast_cli.output import print_change
+from holdfast_cli.parameters import ID, LABEL
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
+    from holdfast.v1.placement_pb2 import Node
 
 _ADD = """
 # Register a node before it joins, with its zone
@@ -36,29 +43,14 @@ $ holdfast node set 4 --weight 50
 $ holdfast node set 4 --zone c --label rack=12
 """
 
-_CORDON = """
-# Before a restart of node 3: place no replicas on it, and do not replace those it has
-$ holdfast node cordon 3 --for 10m
-
-# Show what that would change
-$ holdfast node cordon 3 --for 2h --dry-run
-"""
-
-_UNCORDON = """
-# End the cordon early; also cancels a drain
-$ holdfast node uncordon 3
-"""
-
 _REMOVE = """
 # Remove node 3, which has no replicas any more
 $ holdfast node remove 3
 
-# Check whether it can be removed
-$ holdfast node remove 3 --dry-run
+# Check whether all nodes of a host can be removed
+$ holdfast node remove cache-3 --dry-run
 """
 
-# A cordon is for maintenance. To take a node out of service for longer, drain it.
-CORDON_MS = 10 * 60_000
 NEXT_STEP = "`holdfast node list` shows the nodes"
 
 LABELS = click.option(
@@ -70,12 +62,10 @@ def register(group: click.Group) -> None:
     """Registers the commands."""
     verb(group, "add", _ADD)(add)
     verb(group, "set", _SET)(set_node)
-    verb(group, "cordon", _CORDON)(cordon)
-    verb(group, "uncordon", _UNCORDON)(uncordon)
     verb(group, "remove", _REMOVE)(remove)
 
 
-def _set(options: Options, request: pb.SetNodeRequest, text: str) -> None:
+def change_node(options: Options, request: pb.SetNodeRequest, text: str) -> None:
     """Changes a node. text: the message if the server explains nothing."""
     done = ask(
         options, lambda admin: admin.set_node(request), writes=not request.dry_run, next_step=NEXT_STEP
@@ -141,56 +131,43 @@ def set_node(
             node=node, weight=weight, zone=zone, set_labels=dict(labels), drop_labels=drop_labels,
             dry_run=dry_run,
         )  # fmt: skip
-    _set(options, request, f"node {node} is changed")
+    change_node(options, request, f"node {node} is changed")
 
 
-@click.argument("node", type=ID)
-@click.option(
-    "--for", "for_ms", type=MILLISECONDS, default=CORDON_MS, metavar="DURATION",
-    help="How long, such as 30s, 10m, 2h. Default: 10m.",
-)  # fmt: skip
+@hosts.node_argument
 @dry_run_option
 @cluster_options
-def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
-    """Keeps the planner away from a node for a while.
+def remove(options: Options, node: int | str, dry_run: bool) -> None:
+    """Removes a node, or all nodes of a host, from the cluster for good.
 
-    The node gets no new replicas, and if it goes down, its replicas are not replaced. It keeps and serves the
-    replicas it has.
-    """
-    if not for_ms:
-        raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
-    until = time.strftime("%H:%M:%S", time.localtime(time.time() + for_ms / 1000))
-    text = f"node {node} is cordoned for {age_text(for_ms / 1000)}, until {until}"
-    with sendable():
-        request = pb.SetNodeRequest(node=node, cordon_ms=for_ms, dry_run=dry_run)
-    _set(options, request, text)
-
-
-@click.argument("node", type=ID)
-@dry_run_option
-@cluster_options
-def uncordon(options: Options, node: int, dry_run: bool) -> None:
-    """Ends a cordon or a drain: the node gets replicas again."""
-    with sendable():
-        request = pb.SetNodeRequest(node=node, cordon_ms=0, draining=False, dry_run=dry_run)
-    _set(options, request, f"node {node} gets replicas again")
-
-
-@click.argument("node", type=ID)
-@dry_run_option
-@cluster_options
-def remove(options: Options, node: int, dry_run: bool) -> None:
-    """Removes a node from the cluster for good.
-
-    Refused while the node has replicas: drain it first. Its id is never used again. Stop its process
+    Refused while one of them has replicas: drain them first. An id is never used again. Stop the processes
     afterwards.
     """
     next_step = (
-        f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves them to"
+        f"`holdfast node show {node}` shows its replicas, `holdfast node drain {node} --wait` moves them to"
         " other nodes"
     )
+    if isinstance(node, str):
+        work = partial(_remove_host, name=node, dry_run=dry_run)
+        removed = ask(options, work, writes=not dry_run, next_step=next_step)
+        hosts.print_changed(options, node, removed, "is removed; stop its processes", dry_run=dry_run)
+        return
     with sendable():
         request = pb.RemoveNodeRequest(node=node, dry_run=dry_run)
     done = ask(options, lambda admin: admin.remove_node(request), writes=not dry_run, next_step=next_step)
     text = f"node {node} is removed; stop its process"
     print_change(options, node_fields(done.node), done.explanation, text, dry_run=dry_run)
+
+
+async def _remove_host(admin: Connection, name: str, *, dry_run: bool) -> list[Node]:
+    """Removes none unless each could go."""
+    own = hosts.named(name, await hosts.all_nodes(admin))
+    for node in own:
+        await admin.remove_node(pb.RemoveNodeRequest(node=node.id, dry_run=True))
+    if dry_run:
+        return own
+    # A removed node closes its ports, so those that this command may be talking to go last.
+    own.sort(key=lambda node: any(is_named(endpoint, node.address) for endpoint in admin.endpoints))
+    return await hosts.change_each(
+        own, lambda node: admin.remove_node(pb.RemoveNodeRequest(node=node.id)), "removed", dry_run=False
+    )

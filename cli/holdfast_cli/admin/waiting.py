@@ -29,12 +29,16 @@ def wait_option(default: bool = True) -> Callable[[Any], Any]:
 
 
 class Step(NamedTuple):
-    """Progress at one moment: `done` of `total` units, described by `text`."""
+    """Progress at one moment: `done` of `total` units, described by `text`.
+
+    advice: for a wait that the planner cannot end. It is printed once.
+    """
 
     done: int
     total: int
     text: str
     has_ended: bool
+    advice: str = ""
 
 
 async def wait_until_done(
@@ -42,14 +46,18 @@ async def wait_until_done(
 ) -> Answer:
     """Polls `read` until its step has ended. Raises as `polling.poll`."""
     last, changed_at, has_hinted = "", time.monotonic(), False
+    advised: set[str] = set()
 
     def show(found: Answer) -> bool:
         nonlocal last, changed_at, has_hinted
         step = step_of(found)
         display.show(step.done, step.total, step.text)
+        if step.advice and step.advice not in advised:
+            advised.add(step.advice)
+            display.print(f"{title}: {step.advice}")
         if step.text != last:
             last, changed_at = step.text, time.monotonic()
-        elif time.monotonic() - changed_at > STUCK_S and not (has_hinted or step.has_ended):
+        elif time.monotonic() - changed_at > STUCK_S and not (has_hinted or step.has_ended or step.advice):
             has_hinted = True
             display.print(
                 f"{title}: no progress for {STUCK_S:.0f} s; `holdfast plan explain` shows the reason"

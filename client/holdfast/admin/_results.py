@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from holdfast._shared.hosts import host_of
 from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast._shared.status.overview import has_ended, word
 from holdfast.shardmap import Shard
@@ -72,6 +73,11 @@ class Node:
     is_up: bool
     zone: str
     version: str
+
+    @property
+    def host(self) -> str:
+        """The host of its address, in lower case and without brackets. Its nodes fail together."""
+        return host_of(self.address)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -57,3 +57,15 @@ def test_it_does_not_wait_for_a_planner_that_is_paused(monkeypatch):
     result = replace(Replacing((CROWDED, SPREAD), paused=["POLICY_BALANCE"]), monkeypatch)
 
     assert (result.exit_code, "holdfast plan resume balance" in result.stderr) == (3, True)
+
+
+def test_it_says_how_to_remove_a_host_that_has_no_successor(monkeypatch):
+    """It goes on waiting, because the host may be starting. Here it does."""
+    service = Replacing((SPREAD, SPREAD))
+    returned = list(service._nodes)
+    lists = [[*returned[:3], pb.Node(id=4, address="c:1", incarnation=1)]] * 2 + [returned]
+    service.ListNodes = lambda *_: pb.ListNodesResponse(nodes=lists.pop(0))
+
+    result = replace(service, monkeypatch)
+
+    assert (result.exit_code, result.stderr.count("`holdfast node remove c`")) == (0, 1)

@@ -1,4 +1,4 @@
-"""holdfast_cli.admin.node_settings: requests match the options."""
+"""holdfast_cli.admin.node_settings, and the other verbs with an id: requests match the options."""
 
 from __future__ import annotations
 
@@ -90,7 +90,8 @@ def test_a_dry_run_sends_one_request_and_says_so():
 @pytest.mark.parametrize(
     "words",
     [
-        ("cordon", "3", "--for", "0"), ("cordon", "3", "--for", "soon"), ("set", "3"), ("remove", "three"),
+        ("cordon", "3", "--for", "0"), ("cordon", "3", "--for", "soon"), ("set", "3"), ("remove", "no host"),
+        ("remove", "0"),
         ("set", "3", "--label", "ssd"), ("add", "nowhere"), ("add", "h:1", "--weight", "0"),
     ],
 )  # fmt: skip

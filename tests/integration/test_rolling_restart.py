@@ -1,0 +1,143 @@
+"""Three hosts with three processes each, from the files of `cluster prepare`, under load."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import holdfast
+import pytest
+from holdfast._shared import system
+from holdfast_chaos.cluster.layout import free_base_port
+from holdfast_cli.setup import host_file
+
+from tests.integration.command_line import COMMAND, Done, Holdfast
+from tests.integration.process_cluster import eventually
+from tests.integration.steady_writes import under_way
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses"),
+]
+
+HOSTS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
+PROCESSES = 3
+
+
+class Hosts:
+    """Runs `holdfast serve` on each host, as its unit would."""
+
+    def __init__(self, folder: Path) -> None:
+        above_shared = [first + process for first in (100, 200) for process in range(PROCESSES)]
+        self.port = 100 + free_base_port([0, *above_shared])
+        self.command = Holdfast("")
+        del self.command.environment["HOLDFAST_ENDPOINTS"]
+        self.command.environment["HOLDFAST_CONFIG"] = str(folder / "contexts.toml")
+        self.certs = folder / "certs"
+        self._folder = folder
+        self._running: dict[str, subprocess.Popen[bytes]] = {}
+
+    def run(self, line: str) -> Done:
+        """Runs a command that must succeed."""
+        done = self.command(*line.split())
+        assert done.status == 0, done
+        return done
+
+    def install(self, host: str) -> None:
+        (home := self._folder / host).mkdir()
+        edits = {"/etc/holdfast": home, "/var/lib/holdfast": home, "0.0.0.0": host, '"auto"': PROCESSES}
+        for name, data in host_file.read(self.certs / f"{host}-{self.port}.tar").items():
+            text = data.decode()
+            for old, new in edits.items():
+                text = text.replace(old, str(new))
+            (home / name).touch(0o600)
+            (home / name).write_text(text)
+
+    def start(self, host: str) -> None:
+        """Returns before the nodes serve."""
+        home = self._folder / host
+        with (home / "log").open("a") as log:
+            words = [*COMMAND, "serve", "--config", home / host_file.CONFIG]
+            self._running[host] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stderr=log)
+
+    def stop(self, host: str) -> None:
+        if process := self._running.pop(host, None):
+            process.terminate()
+            process.wait()
+
+    def restart(self, host: str) -> None:
+        self.stop(host)
+        self.start(host)
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    hosts = Hosts(tmp_path)
+    hosts.run(
+        f"cluster prepare prod {' '.join(f'{host}:{hosts.port}' for host in HOSTS)} --dir {hosts.certs}"
+    )
+    with ExitStack() as stack:
+        for host in HOSTS:
+            hosts.install(host)
+            hosts.start(host)
+            stack.callback(hosts.stop, host)
+        hosts.run("cluster init")
+
+        def have_all_joined():
+            states = [node["state"] for node in hosts.command.json("node", "list")]
+            return states == ["up"] * len(HOSTS) * PROCESSES
+
+        eventually(have_all_joined, "all nodes are up", within=120)
+        hosts.run("namespace create load --hashed --shards 9 --timeout 30s")
+        yield hosts
+
+
+def test_a_rolling_restart_takes_three_commands_for_each_host_and_no_call_fails(hosts):
+    tls = holdfast.Tls(*(str(hosts.certs / name) for name in ("ca.crt", "admin.crt", "admin.key")))
+    endpoints = [f"{host}:{hosts.port}" for host in HOSTS]
+
+    def roll():
+        for host in HOSTS:
+            hosts.run(f"node cordon {host}")
+            hosts.restart(host)
+            hosts.run(f"node uncordon {host}")
+
+    async def main():
+        async with holdfast.connect(endpoints, tls=tls, namespace="load") as client:
+            async with under_way(client, per_second=100) as writes:
+                await writes.acknowledged_after(system.monotonic())
+                await asyncio.to_thread(roll)
+                await writes.acknowledged_after(system.monotonic())
+            assert [write.error for write in writes.all if write.error] == []
+            assert await writes.problems(client) == []
+
+    before = hosts.command.json("node", "list")
+    asyncio.run(main())
+
+    after = hosts.command.json("node", "list")
+    assert [(node["id"], node["standing"]) for node in after] == [(node["id"], "serving") for node in before]
+    assert {node["pid"] for node in before}.isdisjoint(node["pid"] for node in after)
+
+
+def test_a_second_host_is_not_cordoned_and_a_drained_host_is_removed(hosts):
+    first, second, _ = HOSTS
+    hosts.run(f"node cordon {first}")
+    refused = hosts.command("node", "cordon", second)
+    assert (refused.status, "is cordoned, so it may stop too" in refused.err) == (3, True), refused
+    assert hosts.command("node", "remove", first).status == 3
+    hosts.run(f"node uncordon {first}")
+    own = {node["id"] for node in hosts.command.json("node", "show", first)["nodes"]}
+    hosts.run("plan pause balance")
+    hosts.run("namespace delete load --confirm load")
+
+    assert "will remain" in hosts.run(f"node drain {first} --wait").err
+    hosts.run(f"node remove {first}")
+
+    assert {node["host"] for node in hosts.command.json("node", "list")} == set(HOSTS[1:])
+    assert {
+        event["node"] for event in hosts.command.json("cluster", "events", "--node", first)["events"]
+    } == own

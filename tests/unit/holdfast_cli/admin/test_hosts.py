@@ -1,0 +1,204 @@
+"""holdfast_cli.admin.hosts, through the verbs that take a host."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast._admin import polling, survey
+from holdfast._shared.protocol.shard_messages import shard_of
+from holdfast._shared.status.overview import NodeReplica, Overview
+from holdfast.errors import Reason
+from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1 import types_pb2
+from holdfast.v1.cluster_pb2 import ListEventsResponse
+from holdfast_cli.admin import node_cordon
+
+from tests.unit.holdfast_cli.console import Console, serving
+from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, refusal
+
+ADDRESSES = {1: "a:7400", 2: "b:7400", 3: "Cache-3:7400", 4: "cache-3:7401", 5: "[fd00::5]:7400"}
+FOREVER_MS = 2**62
+
+
+def nodes(changes=None):
+    usual = {"state": "STATE_UP", "incarnation": 1, "weight": 100}
+    return [
+        pb.Node(id=node, address=address, **usual | (changes or {}).get(node, {}))
+        for node, address in ADDRESSES.items()
+    ]
+
+
+def cluster(changes=None, **scripts):
+    def changed(kind):
+        return lambda request: kind(node=pb.Node(id=request.node))
+
+    usual = {"SetNode": changed(pb.SetNodeResponse), "RemoveNode": changed(pb.RemoveNodeResponse)}
+    return ScriptedAdmin(nodes=nodes(changes), **usual | scripts)
+
+
+def overview(changes=None, applied=(9, 9, 9), committed=9):
+    """One shard that node 1 leads, with a replica on each of the first nodes."""
+    shard = types_pb2.Shard(namespace="n", group=2, replicas=[{"node": n + 1} for n in range(len(applied))])
+    replicas = [
+        NodeReplica(
+            node,
+            pb.ReplicaStatus(
+                shard=shard, role="ROLE_FOLLOWER" if node > 1 else "ROLE_LEADER", has_quorum=True,
+                commit_index=committed, applied_index=index,
+            ),
+        )
+        for node, index in enumerate(applied, 1)
+    ]  # fmt: skip
+    return Overview("test", 1, [shard_of(shard)], nodes(changes), replicas, None, {})
+
+
+@pytest.fixture
+def overviews(monkeypatch):
+    """What successive surveys find. The last one repeats."""
+    found = [overview()]
+
+    async def next_one(*_, **__):
+        return found.pop(0) if len(found) > 1 else found[0]
+
+    monkeypatch.setattr(survey, "overview", next_one)
+    monkeypatch.setattr(polling, "POLL_S", 0.001)
+    monkeypatch.setattr(node_cordon, "SETTLE_S", 0)
+    return found
+
+
+def run(service, line):
+    with serving(service) as address:
+        return Console().run(*line.split(), "--endpoints", address)
+
+
+@pytest.mark.usefixtures("overviews")
+@pytest.mark.parametrize("verb", ["cordon", "uncordon", "drain", "remove"])
+@pytest.mark.parametrize(
+    ("name", "ids"),
+    [
+        ("cache-3", {3, 4}), ("CACHE-3.", {3, 4}), ("cache-3:7401", {4}), ("4", {4}), ("fd00::5", {5}),
+        ("[FD00:0::5]", {5}), ("[fd00::5]:7400", {5}), ("cache", set()), ("cache-3:7402", set()),
+    ],
+)  # fmt: skip
+def test_all_verbs_find_the_same_nodes(verb, name, ids):
+    result = run(service := cluster(), f"node {verb} {name}")
+
+    assert {request.node for _, request in service.asked} == ids
+    assert (result.exit_code, "the hosts are a, b, cache-3" in result.stderr) == (0 if ids else 3, not ids)
+
+
+@pytest.mark.usefixtures("overviews")
+@pytest.mark.parametrize("verb", ["cordon", "uncordon", "drain", "remove"])
+def test_a_dry_run_changes_no_node_of_the_host(verb):
+    result = run(service := cluster(), f"node {verb} cache-3 --dry-run")
+
+    assert (result.exit_code, {request.dry_run for _, request in service.asked}) == (0, {True})
+
+
+@pytest.mark.usefixtures("overviews")
+@pytest.mark.parametrize(("verb", "successes"), [("cordon", 1), ("uncordon", 1), ("drain", 2), ("drain", 3)])
+def test_a_failure_halfway_is_not_reported_as_a_refusal(verb, successes):
+    answers = [*[pb.SetNodeResponse()] * successes, refusal(Reason.CONDITION_FAILED)]
+
+    result = run(cluster(SetNode=answers), f"node {verb} cache-3")
+
+    assert (result.exit_code, "Repeat the command" in result.stderr) == (4, True)
+    assert "nothing was changed" not in result.stderr
+
+
+def test_no_node_of_a_host_takes_replicas_once_the_first_one_drains():
+    run(service := cluster(), "node drain cache-3")
+
+    sent = [(each.node, each.draining, each.cordon_ms > 0) for each in service.requests("SetNode")]
+    assert sent == [(3, False, True), (4, False, True), (3, True, False), (4, True, False)]
+
+
+def test_a_drain_keeps_the_operators_cordon_and_warns_of_two_hosts():
+    service = cluster({3: {"cordoned_until_ms": FOREVER_MS}, 5: {"draining": True}})
+
+    result = run(service, "node drain cache-3")
+
+    assert [each.HasField("cordon_ms") for each in service.requests("SetNode") if each.node == 3] == [False]
+    assert "warning: only a and b will remain" in result.stderr
+
+
+def test_no_node_of_a_host_is_removed_if_one_cannot_go():
+    service = cluster(RemoveNode=[pb.RemoveNodeResponse(), refusal(Reason.CONDITION_FAILED)])
+
+    result = run(service, "node remove cache-3")
+
+    assert (result.exit_code, [each.dry_run for each in service.requests("RemoveNode")]) == (3, [True, True])
+    assert "holdfast node drain cache-3 --wait" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("found", "says"),
+    [
+        (overview({2: {"state": "STATE_DOWN"}}), "is not up"),
+        (overview({2: {"cordoned_until_ms": FOREVER_MS}}), "is cordoned"),
+        (overview({2: {"disk": "full"}}), "cannot write to its disk"),
+        (overview(applied=(9, 8, 9)), "is catching up"),
+    ],
+)
+def test_a_host_is_not_cordoned_while_a_shard_needs_it(found, says, overviews):
+    overviews[:] = [found]
+
+    refused = run(service := cluster(), "node cordon cache-3")
+    assert (refused.exit_code, f"node 2 (b:7400) {says}" in refused.stderr, service.asked) == (3, True, [])
+
+    forced = run(service, "node cordon cache-3 --force")
+    assert (forced.exit_code, says in forced.stderr, len(service.asked)) == (0, True, 2)
+    assert run(service, "node cordon 3").exit_code == 0, "an id is never checked"
+
+
+def test_a_shard_that_always_needs_the_host_is_only_a_warning(overviews):
+    """Otherwise each restart would need --force, which would hide the other case."""
+    overviews[:] = [overview(applied=(9,))]
+
+    result = run(cluster(), "node cordon a")
+
+    assert (result.exit_code, "stop with it: shard 2" in result.stderr) == (0, True)
+
+
+def test_uncordon_waits_for_what_was_committed_when_it_began(overviews):
+    """Under load, a follower is always a little behind."""
+    down, behind = overview({4: {"state": "STATE_DOWN"}}), overview(applied=(20, 20, 8), committed=20)
+    overviews[:] = [down, behind, overview(applied=(30, 30, 9), committed=30)]
+
+    result = run(cluster(), "node uncordon cache-3")
+
+    assert [line for line in result.stderr.splitlines() if line.startswith("cache-3: node")] == [
+        "cache-3: node 4 is not up",
+        "cache-3: node 3 is catching up with shard 2",
+    ]
+    assert result.exit_code == 0
+
+
+@pytest.mark.parametrize("words", ["cache-3 --no-wait", "4"])
+def test_a_node_that_is_down_can_be_uncordoned(words, overviews):
+    overviews[:] = [overview({4: {"state": "STATE_DOWN"}})]
+
+    assert run(cluster(), f"node uncordon {words}").exit_code == 0
+
+
+def test_lists_name_hosts():
+    with serving(cluster()) as address:
+        listed = Console().json("node", "list", "--endpoints", address)
+        shown = Console().json("node", "show", "CACHE-3", "--endpoints", address)
+
+    assert [row["host"] for row in listed] == ["a", "b", "cache-3", "cache-3", "fd00::5"]
+    assert [row["id"] for row in shown["nodes"]] == [3, 4]
+    assert "host cache-3: nodes 3, 4" in run(cluster(), "node list").stderr
+
+
+def test_the_events_of_a_host_are_chosen_even_if_the_node_ignores_the_host(monkeypatch):
+    """As one of 0.4.0 does, which sends no addresses either."""
+
+    async def list_events(*_):
+        return ListEventsResponse(events=[{"node": node, "text": f"about-{node}"} for node in (1, 4, 0)])
+
+    monkeypatch.setattr("holdfast._admin.connection.Connection.list_events", list_events)
+
+    rows = run(cluster(), "cluster events --node cache-3").stdout.splitlines()[1:]
+
+    assert [row.split()[-2:] for row in rows] == [["cache-3", "about-4"]]
+    assert run(cluster(), "cluster events --node cache-9").exit_code == 3
