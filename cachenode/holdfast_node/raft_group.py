@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.proposals import EntryTimes, ProposalDone
 from holdfast_raft.consensus.reads.read_index import Waiter
 from holdfast_raft.errors import RaftError
@@ -131,6 +132,8 @@ class RaftGroup(Protocol):
 
 class Driver(Protocol):
     """What runs the groups and timers of this node: holdfast_raft.node.driver.Driver."""
+
+    timing: Timing
 
     def mark(self, group: Any) -> None:
         """Requests a turn of the group."""

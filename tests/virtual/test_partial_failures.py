@@ -18,11 +18,12 @@ from holdfast_chaos.cluster.layout import FIRST_GROUP
 from holdfast_chaos.cluster.links import between
 
 from tests.virtual.network import Network
-from tests.virtual.scenarios import paused, with_cluster
+from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
 SPLITS = [str(number) for number in range(1, 9)]
+PATIENT = "raft.heartbeat_ms = 1000\nraft.election_min_ms = 3000\nraft.election_max_ms = 6000\n"
 
 
 async def timed(awaited):
@@ -48,6 +49,7 @@ async def test_leaders_stay_at_the_node_that_reaches_all_and_spread_again_when_t
     await asyncio.sleep(15)
     assert elections(cluster) == before, "the planner does not move them back"
     assert all([await node.is_ready() for node in cluster.nodes.values()])
+    await cluster.finds("It misses 2 (", at=3, kind="link-broken", node=1)
 
     cluster.links.heal()
 
@@ -77,7 +79,50 @@ async def test_a_transfer_to_a_replica_that_is_far_behind_holds_up_no_write(clus
     assert took_s < 0.1
 
 
+@with_cluster(5, splits=SPLITS)
+async def test_a_node_that_stops_gets_no_leadership_back_for_a_broken_link(cluster):
+    cluster.links.cut(between([1], [2]))
+    await asyncio.sleep(4)
+    with slow_disks(cluster.nodes[4], seconds=0.1):
+        await cluster.nodes[3].stop()
+    assert "leading in term" not in cluster.log_of(3).partition("node.closing")[2]
+
+
+@with_cluster(settings=PATIENT)
+async def test_long_timeouts_make_no_replica_behind_and_no_election_too_long(cluster):
+    await cluster.lead(1)
+    await asyncio.sleep(5)
+    call = cluster.stubs(2).watch.Watch()
+    await call.write(pb.WatchRequest(watch=1, start=pb.WatchStart(range=pb.KeyRange())))
+    assert not (await call.read()).HasField("cancelled")
+    call.cancel()
+
+    cluster.nodes[1].lose_power()
+    await asyncio.sleep(2)
+    request = pb.PutRequest(key={"key_text": "k"}, put={"value": b"v"})
+    await asyncio.gather(*(cluster.stubs(number).cache.Put(request, timeout=20) for number in (2, 3)))
+
+
 # ---- refusals ----
+
+
+@with_cluster()
+async def test_a_leader_behind_a_slow_link_is_not_unreachable(cluster):
+    await cluster.lead(1)
+    for source, target in between([1], [2]):
+        cluster.links(source, target).change(delay_s=0.3)
+    await asyncio.sleep(3)
+    for _ in range(3):
+        await cluster.stubs(2).put("k", "v")
+
+
+@with_cluster(5)
+async def test_a_node_that_reaches_only_the_leader_of_a_shard_serves_it(cluster):
+    await cluster.lead(3)
+    cluster.links.cut(between([4, 5], [1, 2]))
+    await asyncio.sleep(4)
+    await cluster.stubs(4).put("k", "v")
+    assert (await cluster.stubs(4).get("k")).item.value == b"v"
 
 
 @with_cluster(is_started=False)
@@ -182,12 +227,12 @@ async def test_without_a_majority_commands_take_the_view_of_any_node(cluster):
 
 
 @with_cluster()
-async def test_a_recovery_is_refused_while_a_node_that_it_gives_up_has_a_majority(cluster):
+async def test_a_recovery_is_refused_while_a_node_that_it_gives_up_answers(cluster):
     async with with_node_1_cut_off(cluster, cluster.nodes[1].address) as admin:
-        with pytest.raises(holdfast.ConditionFailedError, match=r"node 2 at .* is not lost"):
-            await recovery.checked_plan(admin, 30)
-        for node in cluster.others(1):
-            node.kill()
+        for number in (2, 3):  # the second has no majority any more, but it has the majority's writes
+            with pytest.raises(holdfast.ConditionFailedError, match=f"node {number} at .* is not lost"):
+                await recovery.checked_plan(admin, 30)
+            cluster.nodes[number].kill()
         assert (await recovery.checked_plan(admin, 30)).id
 
 

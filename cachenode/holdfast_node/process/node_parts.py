@@ -104,8 +104,8 @@ log = logging.getLogger(__name__)
 
 AUDIT_S = 5.0
 """At shutdown: how long to wait for the last audit records."""
-SILENT_S = 1.5
-"""A peer that has not answered a heartbeat for so long counts as not connected."""
+SILENT_TIMEOUTS = 2.5
+"""A peer that has answered no heartbeat for so many election timeouts counts as not connected."""
 TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
@@ -246,7 +246,9 @@ class NodeParts:
         )
 
     def _hears(self, node: int) -> bool:
-        return self._driver.is_connected(node) and self._driver.peers.silent_s(node) < SILENT_S
+        driver = self._driver
+        patience_s = SILENT_TIMEOUTS * driver.timing.timeout_max
+        return driver.is_connected(node) and driver.peers.silent_s(node) < patience_s
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
@@ -549,7 +551,7 @@ class NodeParts:
 
         Calls that clients have sent before they learn of it are still served.
         """
-        self._node.closing = True
+        self._node.closing = self._driver.is_leaving = True
         self._health.report()
         self._cache.say_goodbye()
         await asyncio.gather(self._node.give_up_leaderships(TRANSFER_S), self._server.drain())

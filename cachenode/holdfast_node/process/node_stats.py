@@ -153,10 +153,20 @@ class NodeStats:
     def own_problems(self) -> Mapping[str, str]:
         found = {"disk-full": self._disk_shortages(), **self._warnings()}
         found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
+        found["link-broken"] = self._broken_links()
         found["node-starved"] = self.starvation.problems()
         found["node-crashing"] = self._diary.problems()
         found |= session_table_problems(self._config.node, self._core.routing.local_shards())
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
+
+    def _broken_links(self) -> list[str]:
+        if not self._driver.handover.has_broken_link:
+            return []
+        others = self._core.addresses.peers_of(self._config.node)
+        missing = [f"{n} ({others[n]})" for n in sorted(others) if n not in self._driver.peers.reached]
+        return [
+            f"node {self._config.node} reaches fewer nodes than others do. It misses {', '.join(missing)}"
+        ]
 
     def disk_free_bytes(self) -> int | None:
         try:  # the question might hang too

@@ -29,6 +29,8 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.tracing.spans import Tracer
 
+CUT_OFF = "cut_off"
+"""The `field` of `cut_off_refusal`."""
 FORMING_S = 2.0
 """How long a request waits for the first election of a new cluster."""
 
@@ -104,6 +106,7 @@ class NodeContext:
             Reason.NO_QUORUM,
             f"node {self.node} reaches no majority of group {entry.group}, because it cannot reach"
             f" {ids(missing)}: call another node, or start those that are down",
+            field=CUT_OFF,
         )
 
     def check_watch(self, watches: Watches, namespace: str, *, resumes: bool) -> None:

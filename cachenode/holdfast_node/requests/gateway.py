@@ -13,7 +13,7 @@ Invariants:
   unknown outcome, unless it has an idempotency key.
 - The writes of a run take effect in their order (write_run.py). Other requests have none.
 - No request waits for a node that is unreachable (reachability.py), even if that node leads. Without a
-  majority of its shard, only a read that needs no leader has attempts, one at each replica.
+  majority of its shard, it asks each of the other replicas once, and waits for no election.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out.
 """
@@ -363,14 +363,12 @@ class Gateway:
     def _check_reach(self, request: Request, shard: Shard | None) -> None:
         """Raises NO_QUORUM if the request needs a node that is unreachable."""
         context = self._context
-        if refusal := context.cut_off_refusal(request.entry):
-            needs_leader = request.is_write or request.op.level == Level.LINEARIZABLE
-            if needs_leader or not self.choice.untried(request, shard):
-                raise refusal
+        if (refusal := context.cut_off_refusal(request.entry)) and not self.choice.untried(request, shard):
+            raise refusal
         last = request.attempts and request.attempts.last
         if last and last.leader and last.leader in map(context.address_of, context.unreachable):
             message = f"node {context.node} cannot reach the leader at {last.leader}: call another node"
-            raise error(Reason.NO_QUORUM, message)
+            raise refusal or error(Reason.NO_QUORUM, message)
 
     def _locate(self, request: Request) -> Shard | None:
         """Sets the request's map entry, and returns the local replica. Raises the final error."""

@@ -1,8 +1,8 @@
 """Finds the nodes that calls cannot be forwarded to, so that no call waits for them.
 
-A node is *unreachable* if its main port has not answered for a second, although this node has asked it.
-It is asked while heartbeats or forwarded calls get no answer. So a node whose peer port alone is blocked
-still gets calls.
+A node is *unreachable* if its main port has not answered for longer than an election takes.
+The port is asked while heartbeats or forwarded calls get no answer. So a node whose peer port alone is
+blocked still gets calls.
 
 Invariant: a node stops being unreachable with its first answer on the main port, or its next connection on
 the peer port. A shorter silence, such as a restart or an election, is waited out.
@@ -20,8 +20,8 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.peer_links import PeerLinks
 
 CHECK_S: Final = 0.25
-UNANSWERED_CHECKS: Final = 4
-"""So many checks in a row must find a node silent. Counting them excuses a pause of this process."""
+PATIENCE_TIMEOUTS, PATIENCE_ROUND_TRIPS = 1.5, 8
+"""Election timeouts for an answer, and round trips for a new connection."""
 
 
 class Reachability:
@@ -35,7 +35,7 @@ class Reachability:
         self._links = links
         self._peers = peers
         self._others = others
-        self._unanswered: dict[int, int] = {}  # checks, by node
+        self._unanswered: dict[int, int] = {}  # by node: checks, which unlike seconds excuse an own pause
         links.on_welcome = self.forgive
 
     async def run(self) -> None:
@@ -51,14 +51,16 @@ class Reachability:
 
     def _check(self) -> None:
         links, before, self._unanswered = self._links, self._unanswered, {}
+        peers, timeout_s = self._peers, self._peers.timing.timeout_max
         lost = set()
         for node, address in self._others().items():
-            is_silent = self._peers.silent_s(node) >= 2 * CHECK_S
+            is_silent = peers.silent_s(node) >= timeout_s
             if not address or not (is_silent or links.has_failed(address)):
                 continue
             self._unanswered[node] = 0 if links.take_contact(address) else before.get(node, 0) + 1
             links.probe(address)
-            if self._unanswered[node] >= UNANSWERED_CHECKS:
+            patience_s = PATIENCE_TIMEOUTS * timeout_s + PATIENCE_ROUND_TRIPS * peers.round_trip_s(node)
+            if CHECK_S * self._unanswered[node] >= patience_s:
                 lost.add(node)
         has_grown = not lost <= self._context.unreachable
         self._context.unreachable = lost

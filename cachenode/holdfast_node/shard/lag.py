@@ -9,14 +9,15 @@ from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.raft_group import RaftGroup
 
-BEHIND_S: Final = 2.0
-"""Longer than an election."""
+BEHIND_TIMEOUTS: Final = 3.3
+"""Of the longest election timeouts, so 2 s by default. An election takes less."""
 
 
 class Lag:
     """How far one replica is behind. A new one counts as current."""
 
-    def __init__(self, group: RaftGroup, clock: Clock) -> None:
+    def __init__(self, group: RaftGroup, clock: Clock, timeout_s: float) -> None:
+        self._behind_s = BEHIND_TIMEOUTS * timeout_s
         self._group = group
         self._clock = clock
         self._current_at = clock.monotonic()
@@ -28,7 +29,7 @@ class Lag:
         now, age_ms = self._clock.monotonic(), self._group.age_ms()
         if age_ms is not None:
             self._current_at = max(self._current_at, now - age_ms / 1000)
-        if now - self._current_at <= BEHIND_S:
+        if now - self._current_at <= self._behind_s:
             return None
         behind = f"this replica may lack the changes of {now - self._current_at:.0f} s: watch at another one"
         if self._group.has_quorum():

@@ -53,7 +53,7 @@ def plan(options: Options) -> None:
 
     It names the nodes that do not answer. For each range without a majority it names the surviving replica,
     and the time up to which that one has every acknowledged write. It refuses if one of those nodes answers
-    this command and has a majority, and so does `recover apply`.
+    this command, and so does `recover apply`.
     """
     found = _checked_plan(options)
     if options.is_json:

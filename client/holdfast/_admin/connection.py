@@ -2,8 +2,8 @@
 
 - A query changes nothing, so it goes to one endpoint after the other until one answers. An endpoint that is
   silent delays the next one by HEDGE_S only. The one that answers is asked first from then on.
-- A change goes to the first endpoint that can be reached. It is considered only once: after a failure it
-  may have been applied.
+- A change goes to the first endpoint that can be reached. It goes to the next one only after a
+  refusal for lack of a majority: after any other failure it may have been applied.
 - A node outside the majority is asked only if no endpoint inside it answers.
 - A refusal that names the leader is followed to the leader.
 - If the endpoints are a tunnel or a proxy, the address of a node may lead to another cluster. It is checked
@@ -37,12 +37,15 @@ from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Outcome
 from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
 from holdfast.v1.cache_pb2 import Welcome
 
 ENDPOINT_TIMEOUT_S: Final = 2.0
 """How long one endpoint may take to answer a query, or to accept a connection."""
 HEDGE_S: Final = 0.25
+NO_MAJORITY_S: Final = 5.0
+"""After a search for the majority has failed, calls do not wait for the silent endpoints for so long."""
 PROXY_CHECK_S: Final = 0.5
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
@@ -92,6 +95,7 @@ class Connection(Admin):
         self.timeout_s = timeout_s
         self.routes: dict[str, str] = {}
         self._follows_leader = True
+        self._no_majority_at = -math.inf
         self._given = tuple(endpoints)
         self._proxy = _Proxy(endpoints)
         self._channels = Channels(credentials, token, patience=_PATIENCE)
@@ -264,7 +268,8 @@ class Connection(Admin):
 
     def _headers(self) -> Metadata:
         """With one endpoint there is no choice."""
-        return _MAJORITY if len(self.endpoints) > 1 else ()
+        is_outage = system.monotonic() < self._no_majority_at + NO_MAJORITY_S
+        return _MAJORITY if len(self.endpoints) > 1 and not is_outage else ()
 
     async def _ask_each(
         self, method: Method[Request, Response], request: Request, timeout_s: float
@@ -279,7 +284,9 @@ class Connection(Admin):
 
         attempt = partial(self._attempt, method, request, timeout_s)
         found = await self._first(list(self.endpoints), partial(attempt, self._headers()), note)
-        found = found or await self._first(outside, partial(attempt, ()), note)
+        if found is None and outside:
+            self._no_majority_at = system.monotonic()
+            found = await self._first(outside, partial(attempt, ()), note)
         if found is None:
             raise failures.error(method.name)
         self._prefer(found[0])
@@ -306,6 +313,8 @@ class Connection(Admin):
                         failures.too_old.append(address)
                     elif headers and _is_outside_majority(failure):
                         outside.append(address)
+                    elif (refusal := failure.node_error) is not None and _lacks_quorum(refusal):
+                        failures.add_refusal(refusal)
                     elif failure.was_sent:
                         raise error_of(failure, address, is_write=True, trusts_status=True) from None
                     else:
@@ -371,6 +380,11 @@ class Connection(Admin):
 def _is_outside_majority(failure: TransportError) -> bool:
     """Whether the node has refused the call for its header, and so has not looked at the request."""
     return failure.node_error is not None and failure.node_error.field == wire.MAJORITY_METADATA
+
+
+def _lacks_quorum(refusal: HoldfastError) -> bool:
+    """Whether the change has had no effect for lack of a leader, which another node may reach."""
+    return refusal.reason is Reason.NO_QUORUM and refusal.outcome is Outcome.REFUSED
 
 
 def _timed_out() -> TransportError:

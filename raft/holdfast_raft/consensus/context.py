@@ -169,6 +169,7 @@ class GroupContext(Protocol):
         post: as `send`, for a whole message.
         files: runs file work on a thread of its own.
         on_leadership: called with True when a replica starts to serve as leader, with False when it ends.
+        is_leaving: the node is about to stop, so it takes no leadership. The owner sets it.
         fits_twice: whether there is memory to build a group's next state beside its present one.
         drop_state: frees a group's state. Another one is installed in the same turn.
     """
@@ -178,6 +179,7 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
+    is_leaving: bool
     post: Post
     store: SnapshotStore
     files: RunJob

@@ -7,7 +7,8 @@ The core's own election timer never fires. This module decides, and the engine c
 - Before a campaign the replica asks which members would vote for it (pre-vote). So a replica that was cut off
   cannot depose a leader that the others still hear (D17).
 - When the leader's process closes its connection, stickiness to it ends immediately.
-- After a stall of the loop no timeout counts until the received messages are read: see `postpone`.
+- After a stall of the loop no timeout counts until the received messages are read, up to POSTPONED_MAX
+  times in a row.
 
 Pure: the caller passes in time and randomness.
 """

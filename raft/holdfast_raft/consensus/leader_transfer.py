@@ -35,16 +35,15 @@ class LeaderTransfer:
             return
         connected = [node for node in group.others() if self._node.is_connected(node)]
         target = group.leadership.most_caught_up(connected) if to_node is None else to_node
-        if self.under_way and target != self._target and self._is_target_silent():
-            self.end(DeadlinePassed(f"node {self._target} does not answer, and another transfer has begun"))
         if target == self._node.me:
             answer(done, target)
         elif target is None or target not in connected:
             why = f"node {target} is not connected" if target else "no follower is connected"
             answer(done, NoQuorum(why))
-        elif self.under_way:
+        elif self.under_way and (target == self._target or not self._is_target_silent()):
             answer(done, Busy("another transfer of the leadership is under way", 100))
         else:
+            replaced = self._done
             self._target, self._deadline, self._done, self._asked = target, deadline, done, False
             self.under_way = True
             self._near_index = group.commit_index
@@ -52,6 +51,8 @@ class LeaderTransfer:
             group.wake()
             group.leadership.followers[target].hurry(self._node.clock.monotonic())
             self._node.mark(group)
+            if replaced is not None:
+                answer(replaced, NoQuorum("its target does not answer, and another transfer has begun"))
 
     def _is_target_silent(self) -> bool:
         """A transfer over a broken link must not hold up the one that avoids the link."""

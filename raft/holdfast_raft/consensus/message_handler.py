@@ -169,7 +169,7 @@ class MessageHandler:
             if body.granted:
                 self._engine.take_vote(sender, term)
         elif isinstance(body, TimeoutNow):
-            if sender == group.leader and not self._node.disk.is_lagging:
+            if sender == group.leader and not (self._node.disk.is_lagging or self._node.is_leaving):
                 self._candidacy.campaign(transfer=True)
         elif isinstance(body, MatchNotice):
             self._take_match_notice(body.index)

@@ -157,7 +157,8 @@ class Driver:
         self._heartbeats = HeartbeatExchange(
             self.groups, self.clock, self.post, self.is_connected, self.leases, self.peers
         )
-        self._handover = Handover(self, self.groups, self.peers)
+        self.is_leaving = False
+        self.handover = Handover(self, self.groups, self.peers)
         self._next_tick = now
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
@@ -557,7 +558,7 @@ class Driver:
     def _tick(self, now: float) -> None:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
         self.peers.tick()
-        self._handover.tick(now, is_disk_full=self.room.is_full)
+        self.handover.tick(now, is_disk_full=self.room.is_full)
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)

@@ -1,7 +1,7 @@
 """Offers this node's leaderships to members that can serve them better, and renews a term without a lease.
 
     its disk is slow or full     to any member whose disk is not
-    a link is broken             to a member that has reached more nodes than this one for BETTER_FOR
+    a link is broken             to a member that has reached more nodes than this one for a second
 
 Invariants:
 - A leader never just steps down. It leads until a member takes over, so a cluster whose disks are all slow
@@ -22,8 +22,10 @@ from holdfast_raft.node.peers import Peers
 
 logger = logging.getLogger(__name__)
 
-BETTER_FOR = 1.0
-"""Seconds. Longer than the difference between the times at which two nodes notice that a third has ended."""
+BETTER_FOR, BETTER_FOR_BEATS = 0.7, 4
+"""Seconds and further heartbeats. Two nodes notice within less time of each other that a third has ended."""
+OFFER_ROUND_TRIPS = 4
+"""An offer lasts so much longer. If it ended while its election runs, the next one would split the votes."""
 OFFER_WITHIN, OFFER_PAUSE, OFFER_GROWTH_MAX = 0.2, 1.5, 8
 """Seconds for one member to take over, and between two rounds of offers. Writes wait during an offer, so the
 first is short. The n-th round in a row has n times as much of both.
@@ -35,6 +37,7 @@ class Handover:
     """See the module docstring. The driver calls `tick`."""
 
     def __init__(self, node: GroupContext, groups: Mapping[int, Group], peers: Peers) -> None:
+        self.has_broken_link = False
         self._node = node
         self._groups = groups
         self._peers = peers
@@ -46,15 +49,18 @@ class Handover:
 
     def tick(self, now: float, *, is_disk_full: bool) -> None:
         peers = self._peers
-        peers.is_unfit = self._node.disk.is_lagging or is_disk_full
+        peers.is_unfit = self._node.disk.is_lagging or is_disk_full or self._node.is_leaving
         self._better_since = {
             peer: self._better_since.get(peer, now)
             for peer in peers.reached
             if peers.reached_by(peer) > peers.reached_nodes
         }
+        lasting_s = BETTER_FOR + BETTER_FOR_BEATS * self._node.timing.heartbeat
+        better = {peer for peer, since in self._better_since.items() if now >= since + lasting_s}
+        self.has_broken_link = bool(better)
         if self._node.disk.is_slow or is_disk_full:
             self._offer_all(set(peers.reached), now, "its disk is slow or full")
-        elif better := {peer for peer, since in self._better_since.items() if now >= since + BETTER_FOR}:
+        elif better:
             self._offer_all(better, now, "others reach nodes that it does not")
         else:
             self._offered.clear()
@@ -86,12 +92,13 @@ class Handover:
 
     def _offer(self, group: Group, members: list[int], now: float, within_s: float) -> None:
         """Asks one member after the other, because one whose disk has begun to lag does not answer."""
+        deadline = now + within_s + OFFER_ROUND_TRIPS * self._peers.round_trip_s(members[0])
 
         def ended(outcome: int | RaftError) -> None:
             if isinstance(outcome, DeadlinePassed) and members[1:] and group.id in self._offered:
-                self._offer(group, members[1:], now + within_s, within_s)
+                self._offer(group, members[1:], deadline, within_s)
 
-        group.transfer(members[0], now + within_s, ended)
+        group.transfer(members[0], deadline, ended)
 
     def _renew_terms(self) -> None:
         """A failed transfer has ended the leases of its term. Waits until the votes would be quick."""

@@ -158,9 +158,9 @@ class HeartbeatExchange:
     def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
         """Takes the reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
-        self._peers.take_reply(peer, message)
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
         self.walls.take(peer, message.wall_ms, sent_at)
+        self._peers.take_reply(peer, message, max(0.0, now - sent_at))
         accepted = set(message.accepted)
         if message.promise_ms:
             self._leases.take_reply(peer, message.echo_ns, accepted, message.promise_ms)

@@ -17,17 +17,18 @@ class Peers:
 
     Attributes:
         reached: the peers whose answers are not overdue by an election timeout.
-        is_unfit: what this node tells them about its disk. The driver sets it.
+        is_unfit: this node tells them that it should not lead. handover.py sets it.
     """
 
     def __init__(self, timing: Timing) -> None:
         self.reached: set[int] = set()
         self.is_unfit = False
-        self._timing = timing
+        self.timing = timing
         self._ticks = 0
         self._silent_since: dict[int, int | None] = {}  # None: it owes no answer
         self._replies: dict[int, HeartbeatReplies] = {}  # the latest of each connected peer
         self._echoes: dict[int, int] = {}
+        self._round_trips: dict[int, tuple[float, int]] = {}  # seconds, and the tick of the reply
 
     @property
     def reached_nodes(self) -> int:
@@ -37,19 +38,23 @@ class Peers:
     def silent_s(self, peer: int) -> float:
         """For how long the peer has owed an answer, or has had no connection."""
         since = self._silent_since.get(peer, 0)
-        return 0.0 if since is None else (self._ticks - since) * self._timing.heartbeat
+        return 0.0 if since is None else (self._ticks - since) * self.timing.heartbeat
+
+    def round_trip_s(self, peer: int) -> float:
+        """About the shortest of the recent heartbeats. 0: not known."""
+        return self._round_trips[peer][0] if peer in self._round_trips else 0.0
 
     def reached_by(self, peer: int) -> int:
         """How many nodes the peer says that it reaches. 0: not known."""
         return self._replies[peer].reached_nodes if peer in self._replies else 0
 
     def may_lead(self, peer: int) -> bool:
-        """Whether the peer is reached, and has not reported a disk that lags or is full."""
+        """Whether the peer is reached, and has not said that it is unfit."""
         return peer in self.reached and not (peer in self._replies and self._replies[peer].is_unfit)
 
     def tick(self) -> None:
         self._ticks += 1
-        self.reached -= {peer for peer in self.reached if self.silent_s(peer) > self._timing.timeout_max}
+        self.reached -= {peer for peer in self.reached if self.silent_s(peer) > self.timing.timeout_max}
 
     def asked(self, peer: int) -> None:
         """A heartbeat was sent to it."""
@@ -61,7 +66,11 @@ class Peers:
         self._silent_since[peer] = None
         self.reached.add(peer)
 
-    def take_reply(self, peer: int, reply: HeartbeatReplies) -> None:
+    def take_reply(self, peer: int, reply: HeartbeatReplies, took_s: float) -> None:
+        # It rises with time, not with each reply: a peer that was paused sends many late ones at once.
+        before, at = self._round_trips.get(peer, (0.0, self._ticks))
+        at_most = before + self.timing.heartbeat if self._ticks > at else before
+        self._round_trips[peer] = min(took_s, at_most), self._ticks
         self._replies[peer] = reply
         self.answered(peer)
 
@@ -75,3 +84,4 @@ class Peers:
         self.asked(peer)
         self.reached.discard(peer)
         self._replies.pop(peer, None)
+        self._round_trips.pop(peer, None)

@@ -1031,7 +1031,7 @@ class HeartbeatReplies(_message.Message):
     reached_nodes: _builtins.int
     """How many nodes the sender reaches, with itself. 0: its release does not tell. It needs no feature level."""
     is_unfit: _builtins.bool
-    """The sender's disk lags or is full, so it should be offered no leadership."""
+    """The sender's disk lags or is full, or it is shutting down, so it should be offered no leadership."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The groups that accept the receiver of this reply as their leader in its term."""

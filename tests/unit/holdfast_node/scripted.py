@@ -19,6 +19,7 @@ from holdfast_node.cache.op import Op
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
 from holdfast_node.shard.shard import Shard
+from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.proposals import Applied, EntryTimes
 from holdfast_raft.consensus.reads.read_index import Waiter
 from holdfast_raft.errors import LeadershipLost, NotLeader, RaftError
@@ -58,6 +59,7 @@ class Driver:
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
+        self.timing = Timing()
         self.marked = False
         self.offsets: dict[int, int] = {2: 0, 3: 0}
         self.timers: list[tuple[float, int, Callable[[], None]]] = []

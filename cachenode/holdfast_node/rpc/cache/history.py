@@ -18,7 +18,7 @@ from holdfast_node.cache.op import GET, Op
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.context import CUT_OFF, NodeContext
 from holdfast_node.requests.gateway import POLICY
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
@@ -45,8 +45,7 @@ class HistoryCalls:
             except HoldfastError as problem:
                 is_changing = bool(problem.shards)
                 step = attempts.failed(problem, self._context.now(), random.random(), is_changing=is_changing)
-                is_cut_off = problem.reason is Reason.NO_QUORUM and self._context.unreachable
-                if isinstance(step, retry.GiveUp) or call.is_forwarded or is_cut_off:
+                if isinstance(step, retry.GiveUp) or call.is_forwarded or problem.field == CUT_OFF:
                     raise
             await asyncio.sleep(step.after_ms / 1000)
 

@@ -198,7 +198,7 @@ class PlacementAdmin:
     def _is_running(self, node: Node) -> bool:
         """Whether it is up at the address that the placement group has stored."""
         context = self._context
-        is_up = node.id == context.node or context.is_connected(node.id)
+        is_up = node.id == context.node or self._core.driver.is_connected(node.id)
         return is_up and context.address_of(node.id) == node.address
 
     async def _join(self, leading: Leading, request: Any, *, is_reached: bool) -> Any:

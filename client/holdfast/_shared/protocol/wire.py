@@ -37,9 +37,9 @@ GET_MAP = rpc_of(placement_pb2.GetMapRequest).path
 TXN = rpc_of(pb.TxnRequest).path
 LIST_NAMESPACES = rpc_of(placement_pb2.ListNamespacesRequest).path
 # Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
-MAJORITY_METADATA = "holdfast-majority"
-"""A node that reaches no majority of the placement group refuses a call with this header."""
 ERROR_METADATA = "holdfast-error-bin"
+# A node that reaches no majority of the placement group refuses a call with this header.
+MAJORITY_METADATA = "holdfast-majority"
 
 # Tags of Operation.kind (types.proto numbers 8..15, length-delimited).
 TAG_GET, TAG_PUT, TAG_DELETE, TAG_CAS = b"\x42", b"\x4a", b"\x52", b"\x5a"

@@ -21,7 +21,10 @@ _CRITICAL: Final = {
         " what a recovery would lose."
     ),
     "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
-    "no-leader": "An election takes a few seconds. If it takes longer, see `holdfast shard show {group}`.",
+    "no-leader": (
+        "An election takes a few seconds. If it takes longer, check that the nodes in"
+        " `holdfast shard show {group}` reach each other."
+    ),
     "disk-full": (
         "Delete keys or a namespace, or free space, but delete no file in the data directory. The node"
         " continues by itself."
@@ -43,6 +46,10 @@ _WARNINGS: Final = {
     "node-crashing": (
         "`holdfast cluster events --node {node}` shows when. Read its log before these times, and the"
         " kernel's log for kills for lack of memory. This finding ends an hour after the crashes."
+    ),
+    "link-broken": (
+        "Repair the network between these nodes. Meanwhile stop no other node: shards depend on the nodes"
+        " that reach both."
     ),
     "node-starved": (
         "Its load looks low, but its calls are slow. Look for other busy processes on its host, a CPU quota,"
