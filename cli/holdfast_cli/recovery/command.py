@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
+from holdfast.errors import PermissionDeniedError
 
 from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Options, cluster_options, note, noun, verb
@@ -23,6 +26,7 @@ from holdfast_cli.output import (
 from holdfast_cli.parameters import NODE_IDS
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.recovery_pb2 import RecoveredRange, RecoveryPlan
 
 PLAN_S = 30.0
@@ -55,7 +59,7 @@ def plan(options: Options) -> None:
     and the time up to which that one has every acknowledged write. It refuses if one of those nodes answers
     this command, and so does `recover apply`.
     """
-    found = _checked_plan(options)
+    found = ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
     if options.is_json:
         print_json(_plan_fields(found))
         return
@@ -105,7 +109,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
     """
     with sendable():
         request = recovery_pb2.ApplyRecoveryRequest(id=plan_id.encode(errors="replace").decode(), off=off)
-    _checked_plan(options)
+    ask(options, partial(_check_lost_nodes, timeout_s=max(options.timeout_s, PLAN_S)))
     answer = ask(
         options, lambda admin: admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S)),
         writes=True, continues="the recovery continues. Run this command again to see its end",
@@ -125,8 +129,10 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
         )
 
 
-def _checked_plan(options: Options) -> RecoveryPlan:
-    return ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
+async def _check_lost_nodes(admin: Connection, timeout_s: float) -> None:
+    """Who may not see a plan may not apply one either, and that refusal names the right role."""
+    with contextlib.suppress(PermissionDeniedError):
+        await recovery.checked_plan(admin, timeout_s)
 
 
 def _plan_fields(found: RecoveryPlan) -> Fields:
