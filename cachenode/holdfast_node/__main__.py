@@ -26,6 +26,7 @@ from holdfast._redaction import redact
 
 if TYPE_CHECKING:
     from holdfast_node.config import Config
+    from holdfast_node.process.systemd import Reporter
 
 
 _FLAGS = {
@@ -62,13 +63,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     from holdfast_node.config import ConfigError, load, processes
     from holdfast_node.monitoring import heap_trim, memory
-    from holdfast_node.process import host, host_size
+    from holdfast_node.process import host, host_size, systemd
+    from holdfast_node.process.readiness import Stage
     from holdfast_node.process.server import StartRefusedError
 
     heap_trim.make_threads_small()
     gc.freeze()
     gc.enable()
     flags = {name: value for name, value in vars(options).items() if name not in ("config", "process")}
+    reporter = None
     try:
         config = load(options.config, os.environ, flags)
         logs.set_up(config.log_level, config.log_format)
@@ -86,9 +89,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 raise ConfigError("processes", "was lowered while they run: restart all of them")  # noqa: TRY301
             host.end_with_parent()
             config = nodes[options.process - 1]
-        _run(config)
+        reporter = systemd.reporter(options.process)
+        _run(config, reporter)
     except (ConfigError, StartRefusedError) as problem:
         print(redact(f"holdfast: {problem}"), file=sys.stderr)  # noqa: T201 - the error message of the program
+        (reporter or systemd.reporter(options.process)).report(Stage.FAILED, str(problem))
         return 1
     return 0
 
@@ -103,7 +108,8 @@ def _stop_starting(_number: int, _frame: object) -> None:
     os._exit(0)
 
 
-def _run(config: Config) -> None:
+def _run(config: Config, reporter: Reporter) -> None:
+    from holdfast_node.process.machine import Machine
     from holdfast_node.process.server import run
 
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -115,7 +121,7 @@ def _run(config: Config) -> None:
         uvloop = None  # type: ignore[assignment]
     with asyncio.Runner(loop_factory=uvloop.new_event_loop if uvloop is not None else None) as runner:
         gc.disable()  # each collection would scan all loaded data again
-        runner.run(run(config, ready=_settled))
+        runner.run(run(config, ready=_settled, machine=Machine(reporter=reporter)))
 
 
 def _settled() -> None:

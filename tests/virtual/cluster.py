@@ -22,6 +22,7 @@ from holdfast_chaos.cluster.node_process import POLL_S, START_WITHIN_S, NodeEnde
 from holdfast_node.config import from_mapping
 from holdfast_node.process import server
 from holdfast_node.process.machine import Machine
+from holdfast_node.process.systemd import Reporter
 from holdfast_raft.simulation.disk import SimDisk
 from holdfast_raft.simulation.world import MachineGone
 
@@ -60,6 +61,7 @@ class VirtualNode:
         self.status: int | None = None
         self.refusal = ""
         self.starts = 0
+        self.reporter = Reporter()
         self.release: dict[str, str] = {}
         self._world = world
         self._statuses: dict[int, int] = {}  # by the number of the start
@@ -112,7 +114,7 @@ class VirtualNode:
             self._has_opened_ports = True
 
         root = self._world.folder / "machine"
-        machine = Machine(root, VirtualThread, PythonChannel, chores=lambda _: [])
+        machine = Machine(root, VirtualThread, PythonChannel, chores=lambda _: [], reporter=self.reporter)
         try:
             await server.run(
                 from_mapping(settings),

@@ -1,7 +1,7 @@
 """Runs several nodes on one host, each in a process, and starts and stops them together.
 
 If the first node ends, all end with its status, as a single node would. A further one is started again: it
-cannot join before the cluster has a majority. No node outlives this process.
+cannot join before the cluster has a majority. No node outlives this process, which alone talks to systemd.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from holdfast_node.config import Config, ConfigError
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.network.server import reserve_shared
+from holdfast_node.process.readiness import Report, Stage
+from holdfast_node.process.systemd import Inbox
 
 log = logging.getLogger(__name__)
 
@@ -49,15 +51,28 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     started: dict[int, Process] = {}
+    inbox = Inbox(config.processes)
 
     async def start(process: int) -> Process:
         command = [sys.executable, "-P", "-m", "holdfast_node", *arguments, "--process", str(process)]
-        started[process] = await asyncio.create_subprocess_exec(*command, stdin=PIPE, process_group=0)
+        started[process] = await asyncio.create_subprocess_exec(
+            *command, stdin=PIPE, process_group=0, **inbox.for_child
+        )
         return started[process]
+
+    def died(process: int, child: Process, pause_s: float) -> None:
+        message = "host.process_ended process=%d status=%d: it starts again in %g s"
+        log.error(message, process, _status(child), pause_s)
+        inbox.read()  # its last words
+        if config.seeds or inbox.start.serves(1):
+            inbox.start.ended(process, _status(child))
+        else:  # without seeds, an empty node ends instead of waiting
+            text = "ended, and starts again: it cannot join before the cluster has a majority"
+            inbox.start.take(process, Report(Stage.SIDELINED, text))
 
     async def keep_running(process: int) -> None:
         await children.ends_before(asyncio.sleep(HEAD_START_S), stopping)
-        await children.keep_running(partial(start, process), partial(_died, process), stopping, PAUSE_LAST_S)
+        await children.keep_running(partial(start, process), partial(died, process), stopping, PAUSE_LAST_S)
 
     async with asyncio.TaskGroup() as tasks:
         for process in range(2, config.processes + 1):
@@ -65,11 +80,15 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
         first = await start(1)
         if await children.ends_before(first.wait(), stopping):
             log.error("host.process_ended process=1 status=%d: the others stop too", _status(first))
+            inbox.read()
+            inbox.start.ended(1, _status(first))
+        inbox.start.stopping()
         stopping.set()
     for child in started.values():
         assert child.stdin is not None, "it was asked for"
         child.stdin.close()
     await children.reap(started.values(), STOP_S, asyncio.Event())
+    inbox.close()
     return _status(first)
 
 
@@ -90,11 +109,6 @@ def _owning_shared_port(config: Config) -> contextlib.ExitStack:
         return reserve_shared(address) if config.shared_port else contextlib.ExitStack()
     except PortInUseError as problem:
         raise ConfigError("", str(problem)) from None
-
-
-def _died(process: int, child: Process, pause_s: float) -> None:
-    message = "host.process_ended process=%d status=%d: it starts again in %g s"
-    log.error(message, process, _status(child), pause_s)
 
 
 def _status(ended: Process) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from holdfast_node.monitoring.young_garbage import YoungGarbage
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.grpcio_channels import GrpcioChannel
+from holdfast_node.process.systemd import Reporter
 
 Chores = list[Coroutine[Any, Any, None]]
 
@@ -33,12 +34,14 @@ class Machine:
         new_thread: starts a thread for blocking jobs.
         channels: makes the gRPC channel to another node.
         chores: given the data directory, returns the tasks that look after the real process.
+        reporter: tells systemd how far the start has come.
     """
 
     root: Path = Path("/")
     new_thread: NewThread = SystemThread
     channels: ChannelFactory = GrpcioChannel
     chores: Callable[[Path], Chores] = _chores_of_a_process
+    reporter: Reporter = field(default_factory=Reporter)
 
     def forwarder(self, tls: NodeCertificates | None) -> Forwarder:
         """The channels of a node with these certificates."""

@@ -377,6 +377,11 @@ class NodeParts:
         """Returns when the replicas have applied all entries that are known to be committed."""
         await self._node.caught_up()
 
+    async def report_start(self) -> None:
+        """Returns when systemd has been told that the node serves."""
+        facts, groups = self._node.health, self._driver.groups
+        await self._machine.reporter.follow(facts, groups, lambda: self._is_open, self._stopping)
+
     def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
         space = core.namespaces.get(entry.namespace)
         return Shard(

@@ -60,8 +60,10 @@ from holdfast_node.node.data_directory import (
 from holdfast_node.node.hints import METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
+from holdfast_node.process.background import keep_running
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
+from holdfast_node.process.readiness import Stage
 from holdfast_node.status.events.diary import Diary
 
 log = logging.getLogger(__name__)
@@ -97,7 +99,7 @@ async def run(
         ready: called when the ports are open.
         stop: ends the node when it is set. If given, no signal handlers are installed.
         fatal: called when the disk has failed. By default the process ends.
-        machine: replaces threads, channels and gauges, for a cluster in virtual time.
+        machine: names who hears of the start. In virtual time, it replaces threads, channels and gauges.
 
     Raises:
         StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
@@ -105,6 +107,7 @@ async def run(
     if not __debug__:
         raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
     asked, loop = stop or asyncio.Event(), asyncio.get_running_loop()
+    machine = machine or Machine()
     with contextlib.ExitStack() as handlers:
 
         def obey_signals() -> None:
@@ -113,16 +116,14 @@ async def run(
                 handlers.callback(loop.remove_signal_handler, number)
 
         try:
-            await _run_member(
-                config, disk, fatal or _end_process, ready, asked, obey_signals, machine or Machine()
-            )
+            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals, machine)
         except StartRefusedError as refusal:
             if not isinstance(refusal.__cause__, RemovedError):
                 raise
             why = str(refusal)
         else:
             return
-        await _stay_removed(config, why, asked)  # without the exception, which holds the node's data
+        await _stay_removed(config, why, asked, machine)  # without the exception, which holds the data
 
 
 async def _run_member(
@@ -137,11 +138,14 @@ async def _run_member(
     stopping = asyncio.Event()  # the node also sets it itself
     async with contextlib.AsyncExitStack() as stack:
         with _refusing(config):
-            server = await _started(config, disk, fatal, stack, stopping, machine)
+            config, directory = await _open_directory(config, stack, machine)
+            with machine.reporter.loading():
+                server = await _started(config, directory, disk, fatal, stack, stopping, machine)
         started()
+        if machine.reporter.is_heard:
+            keep_running(stack, server.report_start())
         stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
-        config = server.config
         if await _is_first(server.caught_up(), stopping):
             with _refusing(config):
                 await server.serve()
@@ -151,6 +155,8 @@ async def _run_member(
             if ready is not None:
                 ready()
         await stopping.wait()
+        if asked.is_set():  # not if it was removed: systemd would kill the process, which must stay
+            machine.reporter.stopping()
         if server.may_retire:
             log.info("node.closing node=%d", config.node)
             await server.retire()
@@ -161,7 +167,7 @@ async def _run_member(
         raise StartRefusedError(server.restart_reason)
 
 
-async def _stay_removed(config: Config, why: str, asked: asyncio.Event) -> None:
+async def _stay_removed(config: Config, why: str, asked: asyncio.Event, machine: Machine) -> None:
     """Clients go to other nodes when they find the ports closed. A refusal would keep a bare stub here."""
     log.error("node.removed: %s", why)
     gc.enable()  # __main__.py turns it off until the node is ready
@@ -171,6 +177,7 @@ async def _stay_removed(config: Config, why: str, asked: asyncio.Event) -> None:
             http = HttpServer(health.starting_pages(lambda: why), tls)
             stack.push_async_callback(http.close)
             await http.start(*split_address("http_address", config.http_address))
+        machine.reporter.report(Stage.SIDELINED, f"removed from its cluster: {why}")
         await asked.wait()
 
 
@@ -190,13 +197,13 @@ def _refusing(config: Config) -> Iterator[None]:
 
 async def _started(
     config: Config,
+    directory: DataDirectory,
     disk: Disk | None,
     fatal: Callable[[BaseException], None],
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
     machine: Machine,
 ) -> NodeParts:
-    config, directory = await _open_directory(config, stack, machine)
     # Before all else that can fail, so that a node that never gets ready counts its attempts.
     diary = Diary(directory, system, installed_version(), machine.new_thread)
     server: NodeParts | None = None

@@ -45,6 +45,7 @@ from holdfast_node.node.data_directory import (
     shape_of,
 )
 from holdfast_node.process.machine import Machine
+from holdfast_node.process.readiness import Stage
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Method, methods_of
@@ -127,6 +128,7 @@ class _Waiting:
         self._new_forwarder = partial(machine.forwarder, self._tls)
         self._channels = self._new_forwarder()
         self._gate = Gate(None)
+        self._reporter = machine.reporter
         self._own = pb.InitClusterResponse(
             cluster_id=config.cluster_id,
             seeds=config.seeds,
@@ -199,6 +201,7 @@ class _Waiting:
         if why != self._why:
             log.warning("node.waiting: %s", why)
         self._why = why
+        self._reporter.report(Stage.EMPTY, f"waiting to join a cluster: {why}")
 
     def _open_port(self) -> None:
         if self._may_found and self._server is None:

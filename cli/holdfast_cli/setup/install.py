@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import sys
+import time
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ STATE: Final = Path("/var/lib/holdfast")
 UNIT: Final = Path("/etc/systemd/system/holdfast.service")
 _PROGRAM: Final = "/opt/holdfast/bin/holdfast"
 """As the unit in this folder names it."""
+_CAUSE_LINES_MAX: Final = 10
 
 
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
@@ -38,7 +40,7 @@ def install(options: Options, file: Path, replace: bool) -> None:
     """Installs a file of `holdfast cluster prepare` on this host, and starts the service.
 
     It creates the user holdfast, the files in /etc/holdfast and the unit holdfast.service. An empty node then
-    joins its cluster, or waits for `holdfast cluster init`.
+    joins its cluster, or waits for `holdfast cluster init`. If a node cannot start, the command fails.
 
     It is safe to run again: it keeps the data and your node.toml, and restarts no running node. That node
     uses new certificates by itself.
@@ -64,15 +66,51 @@ def install(options: Options, file: Path, replace: bool) -> None:
     command = str(program) if program.exists() else f"{sys.executable} -m holdfast_cli"
     changed += _write(UNIT, unit.replace(_PROGRAM, command).encode(), 0o644, "root")
     _run("systemctl", "daemon-reload")
-    advice = f". `journalctl -u holdfast` shows why. The service cannot read a Python in a home: {program}"
-    _run("systemctl", "enable", "--now", UNIT.stem, advice=advice)
+    status = _start_service()
     done = f"changed: {', '.join(changed)}" if changed else "no change: it was so before"
-    print_result(options, {"changed": bool(changed), "changes": changed}, f"the service is started; {done}")
+    result = {"changed": bool(changed), "changes": changed, "status": status}
+    print_result(options, result, f"the service is started; {done}")
+    if status:
+        remark(options, status)
     config = FOLDER / host_file.CONFIG
     if keeps_config and config.read_bytes() != files[host_file.CONFIG]:
         remark(options, f"{config} differs from that in {file}, and is kept; --replace replaces it")
     elif replace and str(config) in changed:
         remark(options, "a node that was running uses the new node.toml after `systemctl restart holdfast`")
+
+
+def _start_service() -> str:
+    """Waits until systemd takes it for started, and returns what it says of itself. Raises CommandError."""
+    began = time.time()
+    try:
+        _run("systemctl", "enable", "--now", UNIT.stem)
+    except CommandError as failure:
+        if not (cause := _cause_in(_journal_since(began))):
+            raise
+        advice = "systemd keeps trying: correct the cause, and run this again"
+        if "203/EXEC" in cause:
+            advice = f"The service cannot read a Python in a home directory, and this one is in {sys.prefix}"
+        message = (
+            f"the service has not started:\n{cause}\n{advice}. `journalctl -u holdfast` has the whole log"
+        )
+        raise CommandError(message) from failure
+    return _run("systemctl", "show", "--property=StatusText", "--value", UNIT.stem).strip()
+
+
+def _journal_since(moment: float) -> str:
+    """The log of the service. Empty if it cannot be read."""
+    try:
+        _run("journalctl", "--sync")
+        return _run("journalctl", "--quiet", "--output=cat", f"--unit={UNIT.stem}", f"--since=@{moment:.3f}")
+    except (CommandError, OSError):
+        return ""
+
+
+def _cause_in(journal: str) -> str:
+    """The nodes' own refusals. Without any, as after a crash or a timeout, the last lines."""
+    lines = [line for line in journal.splitlines() if "stopped before it was ready" not in line]
+    refusals = [line.removeprefix("holdfast: ") for line in lines if line.startswith("holdfast: ")]
+    return "\n".join(list(dict.fromkeys(refusals or lines))[-_CAUSE_LINES_MAX:])
 
 
 def _check_host(file: Path) -> None:
@@ -171,9 +209,10 @@ def _write(path: Path, data: bytes, mode: int, group: str) -> list[str]:
     return [str(path)]
 
 
-def _run(*command: str, advice: str = "") -> None:
+def _run(*command: str) -> str:
     import subprocess
 
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - constants
+    ended = subprocess.run(command, capture_output=True, errors="replace", check=False)  # noqa: S603
     if ended.returncode:
-        raise CommandError(f"`{' '.join(command)}` has failed: {ended.stderr.strip().rstrip('.')}{advice}")
+        raise CommandError(f"`{' '.join(command)}` has failed: {ended.stderr.strip().rstrip('.')}")
+    return ended.stdout
