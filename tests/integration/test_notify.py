@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from holdfast_chaos.cluster.layout import free_base_port
+from holdfast_chaos.cluster.layout import free_base_port, free_ports
 from holdfast_cli.commands import CommandError
 from holdfast_cli.setup import install
 from holdfast_node.process.readiness import STALL_S
@@ -44,7 +44,7 @@ class Service:
 
 
 @contextlib.contextmanager
-def serving(folder: Path, port: int, processes: int, address: str) -> Iterator[Service]:
+def serving(folder: Path, port: int, processes: int, address: str, *flags: str) -> Iterator[Service]:
     command = [
         sys.executable,
         "-m",
@@ -53,7 +53,7 @@ def serving(folder: Path, port: int, processes: int, address: str) -> Iterator[S
         f"--processes={processes}",
         f"--data={folder}/data",
     ]
-    command += [f"--seeds=127.0.0.1:{port}", f"--address=127.0.0.1:{port}"]
+    command += [f"--address=127.0.0.1:{port}", *(flags or [f"--seeds=127.0.0.1:{port}"])]
     environment = {**os.environ, "NOTIFY_SOCKET": address, "HOLDFAST_CLUSTER_ID": "test"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         channel.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
@@ -104,6 +104,20 @@ def test_a_node_that_cannot_start_gives_the_cause(processes, above, port, tmp_pa
         service.wait_for(f"cannot listen on 127.0.0.1:{port + above}")
 
     assert "READY=1" not in service.lines
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_the_first_host_of_a_list_of_nodes_starts_alone(port, tmp_path):
+    """Without seeds, its second process ends again and again, because it cannot join yet."""
+    ports = [port, *free_ports(2)]
+    nodes = [f'[[nodes]]\nid = {n}\naddress = "127.0.0.1:{each}"\n' for n, each in enumerate(ports, 1)]
+    (tmp_path / "node.toml").write_text("".join(["node = 1\n", *nodes]))
+
+    with serving(
+        tmp_path, port, 2, f"@holdfast-test-{port}", f"--config={tmp_path}/node.toml", "--init"
+    ) as host:
+        assert "majority" in host.wait_for("READY=1")
 
 
 def test_loading_reports_progress_while_it_keeps_its_thread_busy():

@@ -25,6 +25,7 @@ SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
 # file -> why it may touch the environment.
 ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
+    "holdfast_node/process/systemd.py": "NOTIFY_SOCKET of systemd, and the channel to the supervisor",
     "holdfast_node/tracing/otlp.py": "the standard OTEL_* variables, which turn tracing on",
     "holdfast_cli/tools/dev/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
     "holdfast_cli/shell/prompt.py": "XDG_STATE_HOME, where the history of the prompt is kept",

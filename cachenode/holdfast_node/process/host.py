@@ -20,10 +20,11 @@ from functools import partial
 
 from holdfast._shared import children
 
-from holdfast_node.config import Config, ConfigError
+from holdfast_node.config import Config, ConfigError, processes
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.network.server import reserve_shared
+from holdfast_node.node.data_directory import NODE
 from holdfast_node.process.readiness import Report, Stage
 from holdfast_node.process.systemd import Inbox
 
@@ -64,7 +65,8 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
         message = "host.process_ended process=%d status=%d: it starts again in %g s"
         log.error(message, process, _status(child), pause_s)
         inbox.read()  # its last words
-        if config.seeds or inbox.start.serves(1):
+        has_data = (processes.of_host(config)[process - 1].data_dir / NODE).exists()
+        if has_data or config.seeds or inbox.start.serves(1):
             inbox.start.ended(process, _status(child))
         else:  # without seeds, an empty node ends instead of waiting
             text = "ended, and starts again: it cannot join before the cluster has a majority"
