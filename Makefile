@@ -75,6 +75,12 @@ dist: setup #: wheel, source package, the three client packages, the image and c
 	.ci/dist
 dist-cluster: #: three nodes from the image in dist/, as its user; puts and gets a key (root)
 	.ci/dist-cluster
+deploy-systemd: setup #: `node install` and the units under systemd, in an emulated Debian guest (root, QEMU, mmdebstrap)
+	$(PY) -m tests.engines.systemd
+deploy-docker: setup #: the image in dist/ and the compose file under Docker, in that guest (also micromamba)
+	$(PY) -m tests.engines.docker
+deploy-kubernetes: setup #: the manifests and roll.sh against a real API server, without a kubelet (root, micromamba)
+	$(PY) -m tests.engines.kubernetes
 vendor: #: fetch the libraries of the console again, in the versions that .ci/vendor names
 	.ci/vendor
 pictures: setup #: the console on a real cluster, as PNGs in .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
@@ -152,4 +158,5 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 
 .PHONY: help help-all dist dist-cluster test-all test-slow test-stress vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted virtual chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
-  differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients
+  differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients \
+  deploy-systemd deploy-docker deploy-kubernetes

@@ -17,7 +17,8 @@ x-node: &node
   init: true
   stop_grace_period: 25s
   # The three share this machine. At its first start each gets a process for each of these cores.
-  cpus: ${NODE_CPUS:-2}
+  # Docker refuses more than the machine has.
+  cpus: ${NODE_CPUS:-1}
   environment: &environment
     HOLDFAST_TLS_CA_FILE: /tls/ca.crt
     HOLDFAST_TLS_CERT_FILE: /tls/tls.crt

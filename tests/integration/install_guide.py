@@ -40,7 +40,7 @@ exec cp -p "${{@:1:$#-1}}" {folder}/${{host%:}}/
 SYSTEMCTL = """#!/bin/bash
 pid=$(cat /opt/service.pid 2>/dev/null) && kill -0 $pid 2>/dev/null || pid=
 case "$*" in
-  daemon-reload) exit 0 ;;
+  daemon-reload | show*) exit 0 ;;
   'enable --now holdfast') [ -z "$pid" ] || exit 0 ;;
   'restart holdfast') [ -z "$pid" ] || {{ kill $pid; tail --pid $pid -s 0.05 -f /dev/null; }} ;;
   *) echo "not imitated: systemctl $*" >&2; exit 1 ;;
@@ -125,7 +125,8 @@ class Machines:
             return "true"
         if self.wheels is None and "-m venv" in line:
             return f"ln -s {sys.prefix} {line.rpartition(' ')[2]}"
-        return line.replace("/dev/NEW", "-t tmpfs none")
+        version = next(self.folder.glob("holdfast_cache-*.whl")).stem.split("-")[1]
+        return line.replace("VERSION", version).replace("/dev/NEW", "-t tmpfs none")
 
     def json(self, line: str, host: str = ""):
         return json.loads(self.run(f"{line} -o json", host))

@@ -1,0 +1,116 @@
+"""Runs the image of `make dist` and deploy/compose.yaml under Docker, as the guide does. Needs root."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import shlex
+import shutil
+import tarfile
+from pathlib import Path
+
+import yaml
+
+from tests.engines.guest import RAFT_TIMING, Guest, booted
+from tests.engines.steps import CACHE, DEPLOY, ROOT, Steps, from_conda_forge, run
+
+NODES = ("cache-1", "cache-2", "cache-3")
+CLI = "docker compose run --rm --no-TTY cli"
+
+
+def make_files(image: Path) -> Path:
+    """The guest's /opt: the image, Compose, deploy/, and what emulation needs changed."""
+    files = CACHE / "docker-files"
+    shutil.rmtree(files, ignore_errors=True)
+    shutil.copytree(DEPLOY, files / "deploy")
+    shutil.copy(from_conda_forge("compose", "docker-compose") / "docker-compose", files)
+    with gzip.open(image) as packed, (files / "image.tar").open("wb") as plain:
+        shutil.copyfileobj(packed, plain)
+    # The health checks would take the whole core. `check_health` runs one.
+    node = {"healthcheck": {"disable": True}, "environment": RAFT_TIMING}
+    (files / "emulation.yaml").write_text(json.dumps({"services": dict.fromkeys(NODES, node)}))
+    return files
+
+
+def id_of(archive: Path) -> str:
+    with tarfile.open(archive) as image:
+        return json.load(image.extractfile("manifest.json"))[0]["Config"].removesuffix(".json")
+
+
+def docker_disk() -> Path:
+    """Keeps the loaded layers from one run to the next, because loading takes minutes."""
+    disk = CACHE / "docker-data.img"
+    if not disk.exists():
+        run("mke2fs", "-q", "-t", "ext4", disk, "16G")
+    return disk
+
+
+def load(guest: Guest, steps: Steps, image: str) -> None:
+    with steps.step("Docker and Compose run") as seen:
+        guest.run("""
+            mkdir -p /var/lib/docker /usr/libexec/docker/cli-plugins; mount /dev/vdb /var/lib/docker
+            rm -rf /var/lib/docker/containers /var/lib/docker/volumes /var/lib/docker/network
+            ln -s /opt/docker-compose /usr/libexec/docker/cli-plugins; systemctl start docker
+        """)
+        seen["docker"] = guest.run("docker version --format '{{.Server.Version}}'")
+        seen["compose"] = guest.run("docker compose version --short")
+    with steps.step("Docker loads the image") as seen:
+        seen["image"] = image[:12]
+        guest.run(f"docker image inspect {image} >/dev/null 2>&1 || docker load --quiet --input image.tar")
+        guest.run(f"docker tag {image} holdfast; sync")
+
+
+def check_health(guest: Guest, node: str) -> None:
+    """Waits until the command of the compose file's health check succeeds."""
+    service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"][node]
+    guest.wait_for(f"docker exec holdfast-{node}-1 sh -c {shlex.quote(service['healthcheck']['test'][1])}")
+
+
+def greeting(guest: Guest) -> str:
+    return guest.run(f"{CLI} get greeting --timeout 2m 2>/dev/null")
+
+
+def play(guest: Guest, steps: Steps) -> None:
+    with steps.step("Compose makes the certificates, and starts three nodes on one CPU"):
+        guest.run("docker compose run --rm --no-TTY certs; docker compose up --detach")
+    with steps.step("they become a cluster, and store a key"):
+        guest.run(f"{CLI} cluster init --timeout 3m --wait 10m; {CLI} put greeting hello --timeout 2m")
+    with steps.step("a node passes its health check, and does not run as root"):
+        check_health(guest, "cache-1")
+        assert guest.run("docker exec holdfast-cache-1-1 id -u") == "10001"
+    with steps.step("all nodes stop cleanly, and new containers have the data"):
+        containers = " ".join(f"holdfast-{node}-1" for node in NODES)
+        guest.run("docker compose stop")
+        assert guest.run("docker inspect --format '{{.State.ExitCode}}' " + containers).split() == ["0"] * 3
+        guest.run("docker compose up --detach --force-recreate")
+        assert greeting(guest) == "hello"
+    with steps.step("a lost volume is replaced"):
+        guest.run(f"""
+            docker compose rm --stop --force cache-3
+            docker volume rm --force holdfast_node-3
+            docker compose up --detach
+            {CLI} node replace cache-3 --timeout 2m
+        """)
+        check_health(guest, "cache-3")
+
+
+def main() -> None:
+    if os.geteuid():
+        raise SystemExit("it needs root, to build the guest")
+    image = next(ROOT.glob("dist/holdfast-image-*.tar.gz"), None)
+    if image is None:
+        raise SystemExit("dist/ has no image: run `make dist` first")
+    steps, files = Steps("docker"), make_files(image)
+    with booted(files, steps.folder, docker_disk()) as guest:
+        guest.set_up("cd /opt; export COMPOSE_FILE=deploy/compose.yaml:emulation.yaml")
+        load(guest, steps, id_of(files / "image.tar"))
+        try:
+            play(guest, steps)
+        except AssertionError:
+            guest.attempt("docker compose logs --tail 50")
+            raise
+
+
+if __name__ == "__main__":
+    main()
