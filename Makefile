@@ -37,6 +37,8 @@ test-slow: setup .venv/.compiled #: the tests that `make test` leaves out
 	$(PYTEST) -m slow $(ARGS)
 test-stress: setup #: repeat the tests of ARGS while their processes are paused for 0.7 s again and again: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
+test-hosts: setup #: three hosts with three processes each: a rolling restart under load, and a drain (needs a quiet machine)
+	$(PY) -m pytest tests/integration/rolling_restart.py $(ARGS)
 test-lowest: setup #: some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
 	.ci/lowest
 coverage: setup $(SAFETY) #: branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
@@ -156,7 +158,7 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all dist dist-cluster test-all test-slow test-stress vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted virtual chaos \
+.PHONY: help help-all dist dist-cluster test-all test-slow test-stress test-hosts vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted virtual chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients \
   deploy-systemd deploy-docker deploy-kubernetes

@@ -1,4 +1,7 @@
-"""Three hosts with three processes each, from the files of `cluster prepare`, under load."""
+"""Three hosts with three processes each, from the files of `cluster prepare`, under load.
+
+Nine nodes need the machine for themselves, so only `make test-hosts` runs this.
+"""
 
 from __future__ import annotations
 
