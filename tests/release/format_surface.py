@@ -27,8 +27,12 @@ WITHOUT_LEVEL: Final = {
     "holdfast_node.v1.RawStreamRequest.text",
     # Only a node that knows it asks for it.
     "holdfast_node.v1.RawWatchResponse.token",
+    # Hints that are never stored. An earlier release skips them, and their absence means "not known".
+    "holdfast_node.v1.Report.reached_nodes",
+    "holdfast_raft.v1.HeartbeatReplies.reached_nodes",
+    "holdfast_raft.v1.HeartbeatReplies.is_unfit",
 }
-"""Fields that no node of an earlier release can receive. They are left out of the description."""
+"""Fields that no node of an earlier release can misread. They are left out of the description."""
 
 # Every message of these packages is stored or sent to peers.
 PACKAGES: Final = ("holdfast_node.v1", "holdfast_raft.v1")

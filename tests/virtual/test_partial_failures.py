@@ -26,9 +26,10 @@ SPLITS = [str(number) for number in range(1, 9)]
 PATIENT = "raft.heartbeat_ms = 1000\nraft.election_min_ms = 3000\nraft.election_max_ms = 6000\n"
 
 
-async def timed(awaited):
-    began = asyncio.get_running_loop().time()
-    return await awaited, asyncio.get_running_loop().time() - began
+async def at_once(awaited):
+    """Fails if it takes 0.1 s of virtual time."""
+    async with asyncio.timeout(0.1):
+        return await awaited
 
 
 def elections(cluster) -> int:
@@ -74,9 +75,9 @@ async def test_a_transfer_to_a_replica_that_is_far_behind_holds_up_no_write(clus
         await cluster.stubs(1).put("k", "missed")
         transfer = asyncio.create_task(error_of(cluster.ask("TransferLeader", group=FIRST_GROUP, to_node=2)))
         await asyncio.sleep(0.1)
-        _, took_s = await timed(cluster.stubs(1).put("k", "next"))
+        written = await at_once(cluster.stubs(1).put("k", "next"))
         await transfer
-    assert took_s < 0.1
+    assert (await cluster.stubs(1).get("k")).item.revision == written.revision
 
 
 @with_cluster(5, splits=SPLITS)
@@ -142,10 +143,9 @@ async def test_a_node_that_cannot_reach_the_leaders_main_port_refuses_writes_at_
         await cluster.stubs(1).put("k", "v")
         await error_of(cluster.stubs(2).put("k", "first"))
 
-        refusal, took_s = await timed(error_of(cluster.stubs(2).put("k", "second")))
+        refusal = await at_once(error_of(cluster.stubs(2).put("k", "second")))
         assert (refusal.reason, refusal.outcome) == (types_pb2.REASON_NO_QUORUM, types_pb2.OUTCOME_REFUSED)
         assert "cannot reach the leader" in refusal.message
-        assert took_s < 0.1
         assert (await cluster.stubs(2).get("k")).item.value == b"v"
 
         is_blocked = False
@@ -167,12 +167,11 @@ async def test_a_minority_of_several_nodes_refuses_at_once_what_needs_the_majori
             stubs.get("k"),
             cluster.ask("SetNode", at=number, node=1, weight=5),
         ):
-            refusal, took_s = await timed(error_of(call))
+            refusal = await at_once(error_of(call))
             assert (refusal.reason, refusal.outcome) == (
                 types_pb2.REASON_NO_QUORUM,
                 types_pb2.OUTCOME_REFUSED,
             )
-            assert took_s < 0.1
         assert (await stubs.get("k", level=types_pb2.LEVEL_ANY)).item.value == b"v"
 
 

@@ -34,7 +34,7 @@ RENEW_EVERY = 1.0
 
 
 class Handover:
-    """See the module docstring. The driver calls `tick`."""
+    """The offers of one node. has_broken_link: another node has reached more nodes for a while."""
 
     def __init__(self, node: GroupContext, groups: Mapping[int, Group], peers: Peers) -> None:
         self.has_broken_link = False
@@ -42,9 +42,7 @@ class Handover:
         self._groups = groups
         self._peers = peers
         self._better_since: dict[int, float] = {}  # the peers that reach more nodes
-        self._offered: dict[
-            int, tuple[int, float]
-        ] = {}  # by group: its rounds so far, and the time of the next
+        self._offered: dict[int, tuple[int, float]] = {}  # by group: its rounds, and when the next is due
         self._renew_at = float("-inf")
 
     def tick(self, now: float, *, is_disk_full: bool) -> None:

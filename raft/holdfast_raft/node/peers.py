@@ -13,7 +13,7 @@ from holdfast_raft.transport.messages import HeartbeatReplies
 
 
 class Peers:
-    """See the module docstring.
+    """What one node knows of its peers from their heartbeats.
 
     Attributes:
         reached: the peers whose answers are not overdue by an election timeout.
