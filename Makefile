@@ -8,7 +8,7 @@ SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-lea
 # Vetted with the libraries of client/go. Its own module has etcd's versions of them, and would compile gRPC a second time.
 GOLOAD := $(abspath $(filter-out %/peers.go,$(wildcard bench/goload/*.go)))
 # Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
-JOBS ?= $(shell $(PY) -c 'import os; print(min(16, 2 * len(os.sched_getaffinity(0))))')
+JOBS ?= $(shell $(PY) -c 'from holdfast_raft.platform.operating_system import usable_cpus; print(min(16, 2 * len(usable_cpus())))')
 # The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
 PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 # The tests start thousands of processes, and each would compile all that it imports.

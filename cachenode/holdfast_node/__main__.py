@@ -12,10 +12,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import gc
 import os
-import resource
 import signal
 import sys
 from collections.abc import Sequence
@@ -109,12 +107,12 @@ def _stop_starting(_number: int, _frame: object) -> None:
 
 
 def _run(config: Config, reporter: Reporter) -> None:
+    from holdfast_raft.platform import operating_system
+
     from holdfast_node.process.machine import Machine
     from holdfast_node.process.server import run
 
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError):  # the usual 1024 are too few for the connections of a fleet
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    operating_system.allow_many_files()  # for the connections of a fleet
     try:
         import uvloop
     except ImportError:  # not available on Windows; the default loop works, but is slower

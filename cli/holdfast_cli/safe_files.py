@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+from holdfast_raft.platform import operating_system
+
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
@@ -42,7 +44,7 @@ def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> Iterator[
             yield file
             file.flush()
             if syncs:
-                os.fsync(file.fileno())
+                operating_system.sync(file.fileno())
         Path(file.name).chmod(mode)
         Path(file.name).replace(path)
     except BaseException:

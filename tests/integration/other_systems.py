@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 # Takes away what Python has on Unix only. The libraries come first: they have their own code for each system.
@@ -31,10 +32,14 @@ if sys.platform == "win32":
         return asyncio.BaseEventLoop.connect_read_pipe(loop, protocol, pipe)
 
     asyncio.SelectorEventLoop.connect_read_pipe = connect_read_pipe
+else:
+    import macos
+    macos.imitate({folder!r})
 """
 
 
 def imitation(system: str, folder: Path) -> dict[str, str]:
-    """The environment variables for "darwin" or "win32". Writes a file into the folder."""
-    (folder / "sitecustomize.py").write_text(_SITECUSTOMIZE.format(system=system))
+    """The environment variables for "darwin" or "win32". Writes files into the folder."""
+    shutil.copy(Path(__file__).with_name("macos.py"), folder)
+    (folder / "sitecustomize.py").write_text(_SITECUSTOMIZE.format(system=system, folder=str(folder)))
     return {"PYTHONPATH": str(folder)}

@@ -35,16 +35,22 @@ def python(code: str, *arguments: str, **variables: str) -> subprocess.Completed
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=60)
 
 
-@pytest.mark.parametrize("system", ["darwin", "win32"])
 @pytest.mark.parametrize("command", [["dev"], ["serve", "--join", "127.0.0.1:1"]], ids=lambda words: words[0])
-def test_nodes_refuse_other_systems_in_words(system: str, command: list[str], tmp_path: Path) -> None:
-    """The sentence names the system that was found."""
-    ended = python(COMMAND, *command, **imitation(system, tmp_path))
+def test_nodes_refuse_windows_and_name_what_works(command: list[str], tmp_path: Path) -> None:
+    ended = python(COMMAND, *command, **imitation("win32", tmp_path))
 
     assert (ended.returncode, ended.stdout) == (1, "")
     assert ended.stderr == (
-        f"Error: nodes run on Linux only, and this is {system}; the SDK and other commands work here\n"
+        "Error: nodes do not run on win32: use Linux, WSL or a container. The SDK and other commands work"
+        " here\n"
     )
+
+
+def test_macos_runs_no_node_for_production(tmp_path: Path) -> None:
+    ended = python(COMMAND, "serve", "--join", "127.0.0.1:1", **imitation("darwin", tmp_path))
+
+    assert (ended.returncode, ended.stdout) == (1, "")
+    assert "use `holdfast dev`, or a Linux host" in ended.stderr
 
 
 @pytest.mark.parametrize("system", ["darwin", "win32"])

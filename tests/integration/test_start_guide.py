@@ -14,6 +14,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from tests.integration.dev_cluster import dev, free_base_port
+from tests.integration.other_systems import imitation
 from tests.integration.test_http_guide import COMMAND
 from tests.repo.sources import ROOT
 
@@ -55,12 +56,15 @@ def check_readme(base):
         with build_opener(ProxyHandler({})).open(request, timeout=60) as response:
             answer = json.load(response)
     assert answer["item"]["valueText"] == "eco"
-    assert re.search(r"(holdfast shard split .*?) +#", readme)[1] in GUIDE
+    assert re.search(r"(holdfast shard split .*)", readme)[1] in GUIDE
 
 
 @pytest.mark.slow
-def test_the_commands_print_what_the_guide_shows(tmp_path):
+@pytest.mark.parametrize("system", ["this one", "an imitated macOS"])
+def test_the_commands_print_what_the_guide_shows(system, tmp_path, monkeypatch):
     """In order and without pauses. The watch stays open. The README shares the cluster."""
+    if system != "this one":
+        monkeypatch.setenv("PYTHONPATH", imitation("darwin", tmp_path)["PYTHONPATH"])
     base = free_base_port()
     with dev(tmp_path / ".holdfast", base) as cluster, ExitStack() as stack:
         for command, shown in COMMAND.findall(GUIDE):
@@ -75,3 +79,4 @@ def test_the_commands_print_what_the_guide_shows(tmp_path):
         check_next_lines(watch, later)
         assert "SIGKILL" in cluster.said("restarting it")
         check_readme(base)
+    assert [log for log in tmp_path.glob(".holdfast/node-*/log") if "Traceback" in log.read_text()] == []

@@ -21,6 +21,7 @@ from typing import Any
 from holdfast._redaction import redact
 from holdfast._shared import system
 from holdfast.errors import Reason, error
+from holdfast_raft.platform import operating_system
 
 from holdfast_node.config import AuditConfig
 
@@ -137,7 +138,7 @@ class AuditLog:
             while data:
                 data = data[os.write(file, data) :]
             if path.is_file():
-                os.fdatasync(file)
+                operating_system.sync_data(file)
         except OSError:
             with contextlib.suppress(OSError):
                 os.ftruncate(file, size)

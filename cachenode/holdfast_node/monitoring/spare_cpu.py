@@ -12,6 +12,8 @@ import os
 from collections.abc import Collection, Iterator
 from pathlib import Path, PurePosixPath
 
+from holdfast_raft.platform import operating_system
+
 _IDLE, _IOWAIT = 4, 5
 """Columns of /proc/stat."""
 _MOUNT = "sys/fs/cgroup"
@@ -42,7 +44,7 @@ class SpareCpu:
 
     def _idle(self) -> tuple[object, float]:
         """The CPUs of this process, and their idle seconds so far."""
-        names = frozenset(f"cpu{number}" for number in self._cpus or os.sched_getaffinity(0))
+        names = frozenset(f"cpu{number}" for number in self._cpus or operating_system.usable_cpus())
         lines = (self._root / "proc/stat").read_text().splitlines()
         rows = (line.split() for line in lines if line.startswith("cpu"))
         ticks = sum(int(row[_IDLE]) + int(row[_IOWAIT]) for row in rows if row[0] in names)

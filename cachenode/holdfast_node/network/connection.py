@@ -8,18 +8,16 @@ no output, because nearly every frame of HTTP/2 can cause an answer.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import fcntl
 import logging
 import math
 import random
 import ssl
-import sys
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final, cast
 
 from holdfast._shared import system
+from holdfast_raft.platform import operating_system
 from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node import limits
@@ -42,7 +40,7 @@ DISCARDED_UPLOAD_BYTES_MAX: Final = 4 * limits.MESSAGE_BYTES_MAX
 """The same for HTTP/1.1, whose clients often send all of a refused body before they read the refusal."""
 ENCRYPTED_BYTES: Final = 64 * limits.KIB
 """Output is encrypted in parts, because the buffer of TLS keeps the largest size that it has had."""
-_SIOCOUTQNSD: Final = 0x894B  # asks Linux for the bytes of a socket that it has not sent yet
+
 # All connections read into one buffer. A read of gRPC has at most some hundred calls, so it ends in a few ms.
 _BUFFER: Final = memoryview(bytearray(256 * limits.KIB))
 _FOR_GRPC: Final = _BUFFER[: 32 * limits.KIB]
@@ -288,10 +286,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def _takes_output(self) -> bool:
         """Whether the backlog has shrunk since the last check. A slow client gets a ping only after it."""
-        before, self._backlog_bytes = self._backlog_bytes, self.unwritten_bytes()
-        with contextlib.suppress(OSError):  # a Unix socket
-            unsent = fcntl.ioctl(self._transport.get_extra_info("socket").fileno(), _SIOCOUTQNSD, bytes(4))
-            self._backlog_bytes += int.from_bytes(unsent, sys.byteorder)
+        before = self._backlog_bytes
+        in_kernel = operating_system.unsent_bytes(self._transport.get_extra_info("socket"))
+        self._backlog_bytes = self.unwritten_bytes() + in_kernel
         return self._backlog_bytes < before
 
     @property

@@ -20,6 +20,7 @@ from holdfast._shared.network.direct import (
 )
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
+from holdfast_raft.platform import operating_system
 
 from holdfast_node import limits
 from holdfast_node.network.port import Port, Socket
@@ -38,7 +39,8 @@ class AcceptedDirect(DirectConnection):
         super().__init__()
         self.connection_made(transport)
         with contextlib.suppress(OSError):  # the node cannot refuse what waits in the kernel
-            transport.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_RCVBUF, READ_AHEAD_BYTES)
+            own = transport.get_extra_info("socket")
+            operating_system.set_option(own, SOL_SOCKET, SO_RCVBUF, READ_AHEAD_BYTES)
         self.held_bytes = 0
         self._socket, self._port = socket, port
         self._stalled_checks = 0

@@ -10,6 +10,7 @@ from typing import Final
 from holdfast._shared.http.headers import SAFE_HEADERS
 from holdfast._shared.http.http1 import BadRequestError, Http1
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast_raft.platform import operating_system
 
 from holdfast_node import limits
 from holdfast_node.network.http_exchange import HttpExchange, request_of
@@ -68,9 +69,7 @@ class Http1Connection:
         self._is_lost = self._is_due = self._is_paused = self._has_eof = False
         own = transport.get_extra_info("socket")
         if own.family != socket.AF_UNIX:
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            own.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-            own.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
+            operating_system.keep_alive(own, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S)
 
     @property
     def is_busy(self) -> bool:

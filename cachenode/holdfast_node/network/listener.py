@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from holdfast._shared import system
+from holdfast_raft.platform import operating_system
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE
 
 log = logging.getLogger(__name__)
@@ -132,7 +133,7 @@ class Listener:
         try:
             for _ in range(_ACCEPTS_MAX):
                 self._accepted(*listening.accept())
-        except BlockingIOError:  # none is waiting
+        except (BlockingIOError, ConnectionAbortedError):  # none is waiting, or this one has given up
             self._has_warned = False
         except OSError as problem:  # the socket stays readable, so the loop would spin
             if not self._has_warned:
@@ -150,7 +151,7 @@ class Listener:
             self._look(next(iter(self._silent)))
         connection.setblocking(False)
         if connection.family != socket.AF_UNIX:
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            operating_system.send_without_delay(connection)
         self._silent[connection] = self._loop.call_later(SILENT_S, self._look, connection)
         self._loop.add_reader(connection.fileno(), self._look, connection)
 

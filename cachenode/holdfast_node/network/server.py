@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from holdfast.errors import Reason, error
+from holdfast_raft.platform import operating_system
 
 from holdfast_node import limits
 from holdfast_node.config import Config, split_address
@@ -179,7 +180,7 @@ class Server:
 
     def _listen(self, sockets: list[socket.socket], port: Port, *, for_devices: bool = False) -> None:
         for each in () if for_devices else sockets:  # connections inherit the option
-            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
+            operating_system.close_if_unanswered(each, UNANSWERED_MS)
         accept = partial(self._accept, port, for_devices)
         self._listeners.append(Listener(sockets, accept, self._silent_max, self._has_room_for_silent))
 
@@ -344,11 +345,11 @@ def _say_no(accepted: socket.socket, is_tls: bool) -> None:
 
 def _admin_socket(folder: Path) -> socket.socket | None:
     """Whoever can connect to it can also read the data beside it."""
-    handle = os.open(folder, os.O_PATH | os.O_CLOEXEC)  # the path of a socket has at most 107 bytes
     listening, mask = socket.socket(socket.AF_UNIX), os.umask(0o077)
     try:
         (folder / ADMIN_SOCKET).unlink(missing_ok=True)
-        listening.bind(f"/proc/self/fd/{handle}/{ADMIN_SOCKET}")
+        with operating_system.short_path(folder) as short:
+            listening.bind(f"{short}/{ADMIN_SOCKET}")
         listening.listen()
     except OSError:
         log.warning("node.no_admin_socket: cannot create %s; is the disk full?", folder / ADMIN_SOCKET)
@@ -356,6 +357,5 @@ def _admin_socket(folder: Path) -> socket.socket | None:
         return None
     finally:
         os.umask(mask)
-        os.close(handle)
     listening.setblocking(False)
     return listening

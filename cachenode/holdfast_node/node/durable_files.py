@@ -7,6 +7,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from holdfast_raft.platform import operating_system
+
 TEMPORARY: Final = ".new"
 
 
@@ -18,7 +20,7 @@ def replace_durably(file: Path, data: bytes) -> None:
         with temporary.open("wb") as out:
             out.write(data)
             out.flush()
-            os.fsync(out.fileno())
+            operating_system.sync(out.fileno())
     except OSError:
         temporary.unlink(missing_ok=True)
         raise
@@ -31,6 +33,6 @@ def sync_folder(folder: Path) -> None:
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         with contextlib.suppress(PermissionError):
-            os.fsync(handle)
+            operating_system.sync(handle)
     finally:
         os.close(handle)

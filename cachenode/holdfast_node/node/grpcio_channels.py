@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 import re
 import secrets
-import socket
 import ssl
 from collections.abc import Iterator
 from functools import partial
@@ -30,6 +29,7 @@ from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.lookups import Lookups
 from holdfast._shared.network.python_channel import IDLE_S, RECONNECT_S, Patience, PythonChannel
 from holdfast._shared.network.transport_error import TransportError
+from holdfast_raft.platform import operating_system
 
 HEALTH: Final = "/grpc.health.v1.Health/Check"
 LOOKUP_S: Final = 1.0
@@ -207,12 +207,12 @@ def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
     name = f"holdfast-{secrets.token_hex(8)}"
     credentials = grpc.ssl_channel_credentials(pem.ca, pem.key, pem.cert)
     options = [("grpc.ssl_target_name_override", host), ("grpc.enable_http_proxy", 0)]
+    address = operating_system.local_address(name)
+    target = f"unix-abstract:{name}" if address.startswith("\0") else f"unix:{address}"
     with (
-        socket.socket(socket.AF_UNIX) as listening,
-        grpc.secure_channel(f"unix-abstract:{name}", credentials, options) as channel,
+        operating_system.local_listener(name) as listening,
+        grpc.secure_channel(target, credentials, options) as channel,
     ):
-        listening.bind(f"\0{name}")
-        listening.listen()
         listening.settimeout(TRIAL_S)
         call = channel.unary_unary("/trial", bytes, bytes).future(b"", timeout=TRIAL_S)
         with listening.accept()[0] as accepted, contextlib.suppress(ssl.SSLError, ConnectionError):

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import re
 import shutil
 from collections.abc import Collection
@@ -19,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast_raft.platform import operating_system
 from holdfast_raft.platform.disk_errors import explain
 
 from holdfast_node.config import NODES_MAX, Config, ConfigError, processes
@@ -46,7 +46,7 @@ class Room(NamedTuple):
 
 def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> Room:
     """What the cores and the memory allow now. cpus: those that it may run on; None: ask the system."""
-    cores = len(cpus or os.sched_getaffinity(0))
+    cores = len(cpus or operating_system.usable_cpus())
     hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # one more can join, to replace another
     found = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
     if (quota := spare_cpu.quota_cores(root)) is not None:

@@ -26,6 +26,7 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import AbstractBufferedFile
 from google.protobuf.message import DecodeError as WireError
 from holdfast.v1 import backup_pb2 as pb
+from holdfast_raft.platform import operating_system
 
 from holdfast_cli.backup import place
 from holdfast_cli.backup.encryption import Key, NotAuthenticError
@@ -275,6 +276,6 @@ class ImageWriter(_Counted):
 def _sync(path: str | Path) -> None:
     handle = os.open(path, os.O_RDONLY if os.name == "posix" else os.O_RDWR)
     try:
-        os.fsync(handle)
+        operating_system.sync(handle)
     finally:
         os.close(handle)

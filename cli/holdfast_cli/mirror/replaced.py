@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from holdfast.types import EventKind, Item
+from holdfast_raft.platform import operating_system
 from holdfast_worker.mirror.side import Side
 
 from holdfast_cli.commands import CommandError, note
@@ -53,7 +54,7 @@ async def _save(
             comparison = _Comparison(source, queued, file)
             await comparison.run(here, show)
             file.flush()
-            os.fsync(file.fileno())
+            operating_system.sync(file.fileno())
         if not comparison.counts:
             path.unlink()
             return dict(NOTHING)
@@ -134,6 +135,6 @@ def _sync(folder: Path) -> None:
     if os.name == "posix":
         held = os.open(folder, os.O_RDONLY)
         try:
-            os.fsync(held)
+            operating_system.sync(held)
         finally:
             os.close(held)

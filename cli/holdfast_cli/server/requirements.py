@@ -1,12 +1,12 @@
-"""What a node needs, checked before `dev` and `serve` start one: Linux, and the extra `server`."""
+"""Checks what a node needs before `dev` or `serve` starts one: the system, and the extra `server`."""
 
 from __future__ import annotations
 
 import importlib.util
-import sys
 from typing import Final
 
 from holdfast._shared.distribution import conflict, install_command
+from holdfast_raft.platform import operating_system
 
 from holdfast_cli.commands import CommandError, note
 
@@ -33,9 +33,16 @@ def check() -> None:
 
 
 def check_system() -> None:
-    """Raises CommandError if this is not Linux."""
-    system: str = sys.platform  # as text: the type checker knows only one value
-    if system != "linux":
+    """Raises CommandError unless this is Linux or macOS."""
+    if not (operating_system.IS_LINUX or operating_system.IS_MACOS):
         raise CommandError(
-            f"nodes run on Linux only, and this is {system}; the SDK and other commands work here"
+            f"nodes do not run on {operating_system.NAME}: use Linux, WSL or a container. The SDK and other"
+            " commands work here"
         )
+
+
+def check_for_production() -> None:
+    """Like `check`, for a node that is not part of a development cluster."""
+    if operating_system.IS_MACOS:
+        raise CommandError("on macOS, nodes run only for development: use `holdfast dev`, or a Linux host")
+    check()

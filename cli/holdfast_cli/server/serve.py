@@ -89,7 +89,7 @@ def serve(
     """
     if file is None and join is None and seeds is None:
         raise click.UsageError("give --config FILE, or --join ADDRESS with --address and --data")
-    requirements.check()
+    requirements.check_for_production()
     from holdfast_node.__main__ import main
 
     settings = {

@@ -45,7 +45,7 @@ def install(options: Options, file: Path, replace: bool) -> None:
     It is safe to run again: it keeps the data and your node.toml, and restarts no running node. That node
     uses new certificates by itself.
     """
-    requirements.check()
+    requirements.check_for_production()
     files = host_file.read(file)
     keeps_config = _check_config(file, files[host_file.CONFIG], replace)
     if not replace:

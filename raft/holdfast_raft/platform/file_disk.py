@@ -14,13 +14,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from holdfast_raft.platform import operating_system
 from holdfast_raft.platform.disk_errors import NO_ROOM
 from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval
 
@@ -31,9 +30,6 @@ _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have the
 _HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one at once
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
 _VECTOR_PIECES_MAX = 512  # IOV_MAX is 1024 on Linux
-# From linux/fs.h: the file attributes that lsattr shows. C ("no copy on write") can be set only on an empty
-# file.
-_GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x80086601, 0x40086602, 0x00800000
 
 
 class RealFile:
@@ -89,7 +85,7 @@ class RealFile:
 
     def sync(self) -> None:
         try:
-            os.fdatasync(self._descriptor)
+            operating_system.sync_data(self._descriptor)
         except OSError as error:
             raise _naming(self._path, error) from error
 
@@ -167,9 +163,8 @@ class FileDisk:
         descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             if size:
-                _write_in_place(descriptor)
                 with self._allocations.one():
-                    os.posix_fallocate(descriptor, 0, size)
+                    operating_system.allocate(descriptor, size)
         except OSError as error:
             os.close(descriptor)
             full.unlink()
@@ -247,17 +242,6 @@ def _naming(path: Path, error: OSError) -> OSError:
     return OSError(error.errno, error.strerror, str(path))
 
 
-def _write_in_place(descriptor: int) -> None:
-    """Disables copy-on-write for the file. Other file systems refuse the call and do not need it."""
-    if sys.platform != "linux":
-        return
-    flags = bytearray(8)
-    with contextlib.suppress(OSError):
-        fcntl.ioctl(descriptor, _GET_FLAGS, flags)
-        wanted = int.from_bytes(flags[:4], sys.byteorder) | _NO_COPY_ON_WRITE
-        fcntl.ioctl(descriptor, _SET_FLAGS, wanted.to_bytes(4, sys.byteorder) + bytes(4))
-
-
 def _make_durably(path: Path) -> None:
     if path.is_dir():
         return
@@ -269,6 +253,6 @@ def _make_durably(path: Path) -> None:
 def _sync_folder(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        operating_system.sync(descriptor)
     finally:
         os.close(descriptor)

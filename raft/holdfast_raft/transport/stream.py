@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import select
 import socket
 import ssl
 import struct
@@ -26,6 +25,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
 from typing import Final, cast
 
+from holdfast_raft.platform import operating_system
 from holdfast_raft.transport.handshake_codec import WireError
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE, Certificate, PeerTls, TlsSession
 
@@ -146,11 +146,7 @@ class PeerStream(asyncio.Protocol):
         """Whether the peer has closed the connection. Works also while nothing is read from it."""
         if self._is_closed or self._transport.is_closing():
             return True
-        if not hasattr(select, "POLLRDHUP"):  # only Linux reports it; elsewhere a read shows it
-            return False
-        poll = select.poll()
-        poll.register(self._transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
-        return bool(poll.poll(0))
+        return operating_system.is_closed_by_peer(self._transport.get_extra_info("socket"))
 
     def close(self, last: bytes = b"") -> None:
         """Sends one last envelope and closes the connection.
@@ -328,6 +324,5 @@ async def dial(address: str, ips: Sequence[str], lane: str, tls: PeerTls | None)
 
 def _tune(peer: socket.socket) -> None:
     """Sends small messages without delay, and lets the kernel detect a host that is gone."""
-    peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):
-        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
+    operating_system.send_without_delay(peer)
+    operating_system.close_if_unanswered(peer, UNANSWERED_MS)

@@ -10,13 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-from holdfast_cli.tools.fleet.firmware import allow_many_connections
+from holdfast_raft.platform import operating_system
 
 HOST: Final = "127.0.0.1"
 START_S: Final = 30.0
-PROGRAM: Final = shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/local/sbin:/usr/sbin")
+_OFTEN_NOT_ON_PATH: Final = "/usr/local/sbin:/usr/sbin:/opt/homebrew/sbin"
+PROGRAM: Final = shutil.which("mosquitto") or shutil.which("mosquitto", path=_OFTEN_NOT_ON_PATH)
 """None: it is not installed."""
-MISSING: Final = "Mosquitto is not installed: run `apt-get install mosquitto`, or put it on the PATH"
+MISSING: Final = "Mosquitto is not on the PATH: run `apt-get install mosquitto` or `brew install mosquitto`"
 OPEN: Final = """
 listener {port} {host}
 allow_anonymous true
@@ -52,7 +53,7 @@ class Mosquitto:
         """Returns when it accepts connections. Raises RuntimeError."""
         if PROGRAM is None:
             raise RuntimeError(MISSING)
-        allow_many_connections()
+        operating_system.allow_many_files()
         with self.log.open("ab") as log:
             command = [*_BOUND, PROGRAM, "-c", str(self._file)]
             # In its own session, Ctrl-C does not end it before the bridge.

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from holdfast._shared.network.settings import Tls
 from holdfast.errors import ConditionFailedError, UnauthenticatedError
 from holdfast.v1.access_pb2 import CreateTokenRequest, EnableAccessRequest
 from holdfast.v1.placement_pb2 import ListNamespacesRequest
+from holdfast_raft.platform import operating_system
 
 from holdfast_cli.certs.authority import Authority
 from holdfast_cli.certs.command import NODE_NAME
@@ -48,15 +50,23 @@ async def enable_rights(folder: Path, shape: Shape) -> str | None:
 
 
 async def token_for_worker(folder: Path, shape: Shape) -> str | None:
-    """A new one of the administrator, by the socket of a node. None: there has never been a job."""
-    data = os.open(node_home(folder, shape.first) / "data", os.O_PATH)
-    socket = f"unix:/proc/self/fd/{data}/admin.sock"  # its real path may be too long for a socket
-    try:
-        async with Connection.to(socket, TIMEOUT_S) as admin:
-            namespaces = (await admin.list_namespaces(ListNamespacesRequest())).namespaces
-            if all(each.name != JOBS_NAMESPACE for each in namespaces):
-                return None
-            request = CreateTokenRequest(user="admin", description="the worker of holdfast dev")
-            return (await admin.create_token(request)).secret
-    finally:
-        os.close(data)
+    """A new token of the administrator. None: there has never been a job."""
+    async with _as_administrator(folder, shape) as admin:
+        namespaces = (await admin.list_namespaces(ListNamespacesRequest())).namespaces
+    if all(each.name != JOBS_NAMESPACE for each in namespaces):
+        return None
+    return await new_token(folder, shape, "the worker of holdfast dev")
+
+
+async def new_token(folder: Path, shape: Shape, description: str) -> str:
+    """A new token of the administrator. Raises HoldfastError."""
+    async with _as_administrator(folder, shape) as admin:
+        return (await admin.create_token(CreateTokenRequest(user="admin", description=description))).secret
+
+
+@asynccontextmanager
+async def _as_administrator(folder: Path, shape: Shape) -> AsyncIterator[Connection]:
+    """Connects to the socket in a node's data directory, which needs no token."""
+    with operating_system.short_path(node_home(folder, shape.first) / "data") as data:
+        async with Connection.to(f"unix:{data}/admin.sock", TIMEOUT_S) as admin:
+            yield admin

@@ -4,8 +4,8 @@
     worker.log      its output
     worker.token    with --secure: its API token
 
-A command finds the directory of the dev cluster on a port by asking the supervisor, over an abstract socket.
-That leaves no file behind, and the kernel reports whose process answers.
+A command finds the directory of the dev cluster on a port by asking the supervisor, over a Unix socket. It
+believes only a process of the same user.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ import itertools
 import os
 import re
 import socket
-import struct
-import sys
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -29,6 +27,7 @@ from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, UnauthenticatedError
+from holdfast_raft.platform import operating_system
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Database
 from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND
@@ -49,7 +48,7 @@ START_S: Final = 60.0
 
 
 def _socket_name(port: int | str) -> str:
-    return f"\0holdfast-dev-{port}"
+    return f"holdfast-dev-{port}"
 
 
 async def tell_folder(folder: Path, shape: Shape) -> None:
@@ -63,20 +62,20 @@ async def tell_folder(folder: Path, shape: Shape) -> None:
         for node in shape.node_ids():
             with contextlib.suppress(OSError):  # commands then ask for the name of a destination
                 name = _socket_name(shape.base_port + node - 1)
-                stack.callback((await asyncio.start_unix_server(answer, name)).close)
+                listening = stack.enter_context(operating_system.local_listener(name))
+                stack.callback((await asyncio.start_unix_server(answer, sock=listening)).close)
         await asyncio.Event().wait()
 
 
 def folder_of(addresses: Iterable[str]) -> Path | None:
     """The directory of this user's `holdfast dev`, if one of these addresses is of its nodes."""
-    system: str = sys.platform  # as text: the type checker knows only one value
     for host, _, port in (address.rpartition(":") for address in addresses):
-        if system != "linux" or host not in {HOST, "localhost"}:
+        if operating_system.NAME == "win32" or host not in {HOST, "localhost"}:
             continue
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as link:
             link.settimeout(5)
-            link.connect(_socket_name(port))
-            _, user, _ = struct.unpack("iII", link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+            link.connect(operating_system.local_address(_socket_name(port)))
+            user = operating_system.listening_user(link, _socket_name(port))
             if user == os.geteuid() and (path := link.recv(4096)):
                 return Path(os.fsdecode(path))
     return None

@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, cast
 
 from holdfast.devices import Changes
+from holdfast_raft.platform import operating_system
 from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion
 
@@ -26,15 +27,6 @@ REPEAT_S: Final = 4.0
 RECONNECT_S: Final = (0.5, 3.0)
 TOPICS: Final = ("update/delta", "get/accepted", "get/rejected", "update/accepted", "update/rejected")
 NOT_FOUND: Final = 404
-
-
-def allow_many_connections() -> None:
-    """Lifts the usual limit of 1024 open files, for this process and its later children."""
-    with suppress(ImportError, ValueError, OSError):  # Windows has no such limit; macOS refuses "unlimited"
-        import resource
-
-        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 class _Request(NamedTuple):
@@ -99,7 +91,7 @@ class Firmware:
     async def _serve(self, client: Client) -> None:
         """Returns when the connection is lost."""
         loop, lost, link = asyncio.get_running_loop(), asyncio.Event(), cast("socket.socket", client.socket())
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        operating_system.send_without_delay(link)
 
         def read() -> None:
             client.loop_read()

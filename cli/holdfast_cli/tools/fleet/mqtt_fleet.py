@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from functools import partial
 from typing import Any, Final
 
 from holdfast.devices import Changes, Devices
+from holdfast_raft.platform import operating_system
 
 from holdfast_cli.commands import CommandError
-from holdfast_cli.tools.fleet.firmware import Firmware, allow_many_connections
+from holdfast_cli.tools.fleet.firmware import Firmware
 from holdfast_cli.tools.fleet.fleet import Fleet, Plan, Simulated
 
 ANSWER_S_MAX: Final = 30.0
@@ -18,8 +18,7 @@ ANSWER_S_MAX: Final = 30.0
 
 def check_system() -> None:
     """Raises CommandError on Windows, whose event loop cannot serve the sockets of paho."""
-    system: str = sys.platform  # as text: the type checker knows only one value
-    if system == "win32":
+    if operating_system.NAME == "win32":
         raise CommandError("simulated devices speak MQTT only on Linux and macOS")
 
 
@@ -32,7 +31,7 @@ class MqttFleet(Fleet):
             device.name: Firmware(broker, device.name, partial(self._received, device))
             for device in self._all
         }
-        allow_many_connections()
+        operating_system.allow_many_files()
 
     async def join(self) -> None:
         await super().join()
