@@ -18,19 +18,19 @@ jobs:
       image: golang:1.26-bookworm  # .ci/tools installs packages of Debian 12
       options: --privileged --init  # tests mount disks and make network namespaces
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0  # tests run the earlier releases
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 22
       - name: Install Python
         run: |
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
           apt-get install -y -qq python3-venv
-      - uses: mamba-org/setup-micromamba@v2  # for the other Pythons, Redis and actionlint
+      - uses: mamba-org/setup-micromamba@v3  # for the other Pythons, Redis and actionlint
         with:
           init-shell: none
       - run: .ci/run
@@ -45,9 +45,22 @@ jobs:
           apt-get install -y -qq --no-install-recommends buildah
           make dist BASE=docker.io/library/python:3.11-slim
           make dist-cluster
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: github.ref_type == 'tag'
         with:
           name: holdfast-${{ github.ref_name }}
           path: dist/
           if-no-files-found: error
+
+  # macOS runs development clusters only, so this tests what a developer does there.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: .ci/laptop

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import holdfast
 from holdfast import WatchPoint
+from holdfast_cli.tools import fault_schedule
 
 from holdfast_chaos.cluster.cluster import PLAIN_NODE, Cluster
 from holdfast_chaos.cluster.host_cluster import HostCluster
@@ -144,7 +145,7 @@ def _environment(options: RunOptions) -> dict[str, str]:
     return {"HOLDFAST_CHAOS_DISK": "unsynced", "HOLDFAST_CHAOS_SEED": str(options.seed)}
 
 
-def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
+def header_of(options: RunOptions, plan: Sequence[fault_schedule.Planned]) -> Header:
     """The record's header: the facts of the run that checkers need."""
     demands = {
         "operations_min": int(options.rate_min * options.seconds),
@@ -174,15 +175,15 @@ def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
     )
 
 
-def plan_of(options: RunOptions) -> tuple[schedule.Planned, ...]:
+def plan_of(options: RunOptions) -> tuple[fault_schedule.Planned, ...]:
     """The schedule of faults."""
     kinds = [schedule.KINDS[name] for name in options.nemeses]
     # A short run has a shorter start and end without faults.
     lead, tail = min(2.0, options.seconds / 8), min(5.0, options.seconds / 4)
-    times = schedule.Times(options.seconds, options.interval, lead, tail)
+    times = fault_schedule.Times(options.seconds, options.interval, lead, tail)
     if options.in_order:
         return schedule.in_order(random.Random(options.seed), kinds, times)
-    return schedule.plan(random.Random(options.seed), kinds, times, side_by_side=options.side_by_side)
+    return fault_schedule.plan(random.Random(options.seed), kinds, times, side_by_side=options.side_by_side)
 
 
 async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = lambda _: None) -> Path:
@@ -262,7 +263,7 @@ class Run:
         options: RunOptions,
         cluster: Cluster,
         recorder: Recorder,
-        plan: Sequence[schedule.Planned],
+        plan: Sequence[fault_schedule.Planned],
         parts: Parts,
         say: Callable[[str], None],
     ) -> None:

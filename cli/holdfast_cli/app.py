@@ -65,7 +65,7 @@ $ holdfast shard list
 # Heading in `holdfast --help` -> command -> the module that registers it, and its line there.
 GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
     "For everybody": {
-        "dev": (dev, "Runs a cluster on this machine until Ctrl-C."),
+        "dev": (dev, "Runs a local cluster, until Ctrl-C or for one command."),
         "context": (context, "Manages contexts: names for clusters."),
         "shell": (shell, "Runs commands at a prompt, over one connection."),
         "completion": (completion, "Prints the completion script for a shell."),

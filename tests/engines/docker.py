@@ -1,10 +1,11 @@
-"""Runs the image of `make dist` and deploy/compose.yaml under Docker, as the guide does. Needs root."""
+"""Runs the image of `make dist` under Docker, with `dev` and with deploy/compose.yaml. Needs root."""
 
 from __future__ import annotations
 
 import gzip
 import json
 import os
+import re
 import shlex
 import shutil
 import tarfile
@@ -17,6 +18,16 @@ from tests.engines.steps import CACHE, DEPLOY, ROOT, Steps, from_conda_forge, ru
 
 NODES = ("cache-1", "cache-2", "cache-3")
 CLI = "docker compose run --rm --no-TTY cli"
+CLIENTS = """
+import urllib.request, grpc, holdfast
+from holdfast.v1 import cache_pb2, cache_pb2_grpc
+with holdfast.connect_blocking(timeout_s=120) as cache:
+    cache.put("greeting", "hello")
+    print(cache.get("greeting").value.decode())
+stub = cache_pb2_grpc.CacheStub(grpc.insecure_channel("127.0.0.1:7400"))
+print(stub.Get(cache_pb2.GetRequest(key={"key": b"greeting"}), timeout=120).item.value.decode())
+print(urllib.request.urlopen("http://127.0.0.1:7400/").read().decode().split()[0])
+"""
 
 
 def make_files(image: Path) -> Path:
@@ -71,6 +82,23 @@ def greeting(guest: Guest) -> str:
     return guest.run(f"{CLI} get greeting --timeout 2m 2>/dev/null")
 
 
+def play_development(guest: Guest, steps: Steps) -> None:
+    """The clients share the guest's network, so they reach only the published port, as on a laptop."""
+    (line,) = re.findall(r"(?m)^\$ docker run (.*)", (ROOT / "docs/guide/developing.md").read_text())
+    timing = " ".join(f"--env {name}={value}" for name, value in RAFT_TIMING.items())
+    python = "docker run --rm --network host --entrypoint python holdfast -c"
+    with steps.step("the guide's line starts a development cluster on the host's loopback") as seen:
+        guest.run(f"docker run --detach --name dev {timing} {line}")
+        guest.wait_for("docker logs dev 2>&1 | grep -q 'is ready'")
+        seen["published"] = guest.run("docker port dev")
+        assert seen["published"] == "7400/tcp -> 127.0.0.1:7400"
+    with steps.step("the console, the SDK and a generated stub work through that port"):
+        assert guest.run(f"{python} {shlex.quote(CLIENTS)}").split() == ["hello", "hello", "<!doctype"]
+    with steps.step("`docker stop` ends it cleanly"):
+        guest.run("docker stop --time 120 dev & docker wait dev >/tmp/status; wait")
+        assert guest.run("cat /tmp/status") == "0"
+
+
 def play(guest: Guest, steps: Steps) -> None:
     with steps.step("Compose makes the certificates, and starts three nodes on one CPU"):
         guest.run("docker compose run --rm --no-TTY certs; docker compose up --detach")
@@ -106,9 +134,10 @@ def main() -> None:
         guest.set_up("cd /opt; export COMPOSE_FILE=deploy/compose.yaml:emulation.yaml")
         load(guest, steps, id_of(files / "image.tar"))
         try:
+            play_development(guest, steps)
             play(guest, steps)
         except AssertionError:
-            guest.attempt("docker compose logs --tail 50")
+            guest.attempt("docker logs --tail 50 dev || docker compose logs --tail 50")
             raise
 
 

@@ -10,10 +10,11 @@ import subprocess
 import httpx
 import pytest
 from holdfast_chaos.cluster import layout
-from holdfast_cli.tools.dev import command as dev_command
 from holdfast_cli.tools.dev import mosquitto
+from holdfast_cli.tools.dev.layout import BROKER_OFFSET
 
 from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
+from tests.integration.other_systems import imitation
 from tests.integration.process_cluster import eventually
 
 pytestmark = pytest.mark.slow
@@ -142,9 +143,12 @@ def test_a_secure_cluster_prints_its_token_once(tmp_path, monkeypatch):
         assert cluster.json("put", "k", "v")["revision"] == 1
 
 
-@pytest.mark.parametrize("flags", [(), ("--secure",)], ids=["plain", "secure"])
-def test_one_command_connects_a_table(flags, tmp_path, monkeypatch):
+@pytest.mark.parametrize("kind", ["plain", "secure", "on an imitated macOS"])
+def test_one_command_connects_a_table(kind, tmp_path, monkeypatch):
     """`dev` takes a URL as a destination, and starts a worker only then. It stops before the nodes."""
+    flags = ["--secure"] if kind == "secure" else []
+    if "macOS" in kind:
+        monkeypatch.setenv("PYTHONPATH", imitation("darwin", tmp_path)["PYTHONPATH"])
     data, database = tmp_path / ("long" * 20), tmp_path / "shop.db"
     with dev(data, free_base_port(), "--nodes", "1", *flags) as cluster:
         if flags:
@@ -161,7 +165,7 @@ def test_one_command_connects_a_table(flags, tmp_path, monkeypatch):
 @pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
 def test_simulated_devices_speak_mqtt_and_the_bridge_rests_without_its_broker(tmp_path):
     """They end with their settings: also those that hang, and with names that a topic cannot have."""
-    data, base = tmp_path / "a folder", layout.free_base_port((0, HTTP_ABOVE, dev_command.BROKER_OFFSET))
+    data, base = tmp_path / "a folder", layout.free_base_port((0, HTTP_ABOVE, BROKER_OFFSET))
     line = "simulate-devices --devices 40 --prefix a/b+ --changes 20 --bad mode=eco --duration 2s"
     with dev(data, base, "--nodes", "1", "--mqtt") as cluster:
         url = cluster.said("can connect to").split()[-1]

@@ -31,6 +31,7 @@ PURE = (
     "holdfast_cli.tools.bench.counts",
     "holdfast_cli.tools.bench.latencies",
     "holdfast_cli.tools.bench.zipf",
+    "holdfast_cli.tools.fault_schedule",
     "holdfast_raft.errors",
     "holdfast_raft.state_machine",
     "holdfast_raft.transport.messages",

@@ -14,12 +14,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from holdfast_cli.tools.fault_schedule import Planned
+
 from holdfast_chaos.cluster.admin import LostPlanError
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.control_client import NoControlError
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.nemesis.fault_context import CrashableClient, FaultContext, Nemesis, ServedDamageError
-from holdfast_chaos.plan.schedule import KINDS, Planned
+from holdfast_chaos.plan.schedule import KINDS
 from holdfast_chaos.workloads.recorder import Recorder
 
 PROOFS_MAX: Final = 20

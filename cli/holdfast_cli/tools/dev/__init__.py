@@ -1,7 +1,18 @@
-"""`holdfast dev`: a cluster on this machine, with a worker and an MQTT broker if wanted."""
+"""`holdfast dev`: a cluster on this machine, until Ctrl-C or for as long as one command runs."""
 
 from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "command", "mosquitto", "security", "supervisor", "worker")
+load_on_use(
+    __name__,
+    "chaos",
+    "command",
+    "mosquitto",
+    "program",
+    "running",
+    "security",
+    "supervisor",
+    "throwaway",
+    "worker",
+)

@@ -2,34 +2,37 @@
 
 from __future__ import annotations
 
-import shlex
-import shutil
-import sysconfig
+import secrets
 from contextlib import ExitStack
 from pathlib import Path
 
 import click
-from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import CommandError, Options, note, output_option, run, verb
-from holdfast_cli.lazy import asyncio
-from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
+from holdfast_cli.output import count_text, parse_bytes
 from holdfast_cli.server import requirements
+from holdfast_cli.tools.dev import chaos as dev_chaos
 from holdfast_cli.tools.dev import layout as dev_layout
-from holdfast_cli.tools.dev import mosquitto, supervisor
+from holdfast_cli.tools.dev import mosquitto, running, throwaway
+from holdfast_cli.tools.dev import program as dev_program
 from holdfast_cli.tools.dev import security as dev_security
 from holdfast_cli.tools.dev import worker as dev_worker
-from holdfast_cli.tools.dev.layout import RequestedShape, Shape
-from holdfast_cli.tools.fleet import fleet, simulate
+from holdfast_cli.tools.dev.layout import BROKER_OFFSET, RequestedShape, Shape
+from holdfast_cli.tools.fleet import simulate
 
 FLEET_DEVICES = 1000
-BROKER_FOLDER = "mosquitto"
-BROKER_OFFSET = 483
-"""Makes 7883 of the default port, beside a broker that the machine may have at 1883."""
+FOLDER = Path(".holdfast")
+CHAOS_NODES_MIN = 3
 
 EXAMPLES = """
 # Three nodes, one shard, data in ./.holdfast; Ctrl-C stops them
 $ holdfast dev
+
+# Run your tests against a throwaway cluster
+$ holdfast dev -- go test ./...
+
+# The same while nodes are killed and paused, and shards are split
+$ holdfast dev --chaos -- pytest
 
 # Six shards, other ports, another data directory
 $ holdfast dev --shards 6 --data ./six --base-port 8400
@@ -65,11 +68,17 @@ def register(root: click.Group) -> None:
 @click.option(
     "--base-port", type=click.IntRange(1, 55_000),
     help="Node i (from 0) listens on this port + i for clients, + 100 + i for HTTP and + 10000 + i for"
-    " the other nodes. Default: 7400.",
+    " the other nodes. Default: 7400, or free ports with COMMAND.",
 )  # fmt: skip
 @click.option(
-    "--data", "folder", type=click.Path(path_type=Path, file_okay=False), default=Path(".holdfast"),
-    show_default=True, help="Directory for data, configuration and logs. A later start reuses them.",
+    "--all-interfaces", is_flag=True,
+    help="Accept clients on all interfaces instead of only 127.0.0.1, as a container must. Without --secure,"
+    " anyone who reaches the machine can read and change everything.",
+)  # fmt: skip
+@click.option(
+    "--data", "folder", type=click.Path(path_type=Path, file_okay=False),
+    help=f"Directory for data, configuration and logs. A later start reuses them. Default: {FOLDER}, or a"
+    " temporary one with COMMAND.",
 )  # fmt: skip
 @click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
 @click.option(
@@ -81,6 +90,12 @@ def register(root: click.Group) -> None:
     "--mqtt", "has_broker", is_flag=True,
     help=f"Also run Mosquitto, on the base port + {BROKER_OFFSET}, and a bridge to the namespace fleet.",
 )  # fmt: skip
+@click.option(
+    "--chaos", "has_chaos", is_flag=True,
+    help="Kill and pause nodes, and split and merge shards, one at a time. Prints what it did and when.",
+)  # fmt: skip
+@click.option("--seed", type=click.IntRange(0, 2**32), help="Plans the faults of --chaos. Default: random.")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @output_option
 def dev(
     options: Options,
@@ -88,147 +103,98 @@ def dev(
     shards: int | None,
     split_at: tuple[str, ...],
     base_port: int | None,
-    folder: Path,
+    all_interfaces: bool,
+    folder: Path | None,
     secure: bool,
     devices: int | None,
     has_broker: bool,
+    has_chaos: bool,
+    seed: int | None,
+    command: tuple[str, ...],
 ) -> None:
-    """Runs a cluster on this machine until Ctrl-C.
+    """Runs a local cluster, until Ctrl-C or for one command.
 
     It prints the address of the console. The same port serves JSON over HTTP. The number of nodes and the
     shards are fixed at the first start. A node that dies is restarted. A worker starts when a job exists.
+
+    With COMMAND, it starts a throwaway cluster on free ports, runs the command with HOLDFAST_ENDPOINTS set,
+    removes the cluster, and exits with the command's status.
     """
     requirements.check()
-    with dev_layout.locked(folder), ExitStack() as stack:
-        requested = RequestedShape(
-            nodes, shards, tuple(parse_bytes(text) for text in split_at), base_port, secure
-        )
-        shape = dev_layout.resolve_shape(folder, requested)
-        if shape.base_port + dev_layout.PEER_OFFSET + shape.nodes > 65_535:
-            raise CommandError(
-                f"--base-port {shape.base_port} is too high: the nodes also need ports"
-                f" {dev_layout.PEER_OFFSET} above it"
-            )
-        if devices and shape.secure:
-            raise click.UsageError(
-                "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
-            )
-        if has_broker and shape.secure:
-            raise click.UsageError("the broker of --mqtt lets everybody in, so it does not go with --secure")
-        if has_broker and (devices or 0) > simulate.MQTT_DEVICES_MAX:
-            raise click.UsageError(f"with --mqtt, --fleet may be {simulate.MQTT_DEVICES_MAX}, not {devices}")
-        taken = dev_layout.ports_in_use(shape)
-        if taken:
-            raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
+    if seed is not None and not has_chaos:
+        raise click.UsageError("--seed plans the faults of --chaos: give that too")
+    program = dev_program.Program(command) if command else None
+    is_throwaway = program is not None and folder is None
+    with ExitStack() as stack:
+        folder = stack.enter_context(throwaway.temporary_folder()) if is_throwaway else folder or FOLDER
+        stack.enter_context(dev_layout.locked(folder))
+        splits = tuple(parse_bytes(text) for text in split_at)
+        shape = dev_layout.resolve_shape(folder, RequestedShape(nodes, shards, splits, base_port, secure))
+        if all_interfaces:
+            shape = shape._replace(listen=dev_layout.ALL_INTERFACES)
+        if program and base_port is None and not shape.made:
+            shape = shape._replace(base_port=stack.enter_context(throwaway.free_base_port(shape)))
+        _check(shape, devices, has_broker=has_broker, has_chaos=has_chaos)
         broker = _start_broker(stack, folder, shape) if has_broker else None
-        dev_layout.write(folder, shape)
-        dev_worker.write_config(folder)
-        if shape.secure:
-            dev_security.make_certificates(folder)
-        note(f"starting {count_text(len(shape.node_ids()), 'node')}, data in {folder} ...")
-        run(_supervise(options, folder, shape, devices, broker))
-    note("stopped")
+        _write_files(folder, shape)
+        where = f"at {shape.endpoints}" if is_throwaway else f"with data in {folder}"
+        note(f"starting {count_text(len(shape.node_ids()), 'node')} {where} ...")
+        chaos = _plan_chaos(seed, is_live=program is None) if has_chaos else None
+        cluster = running.Run(folder, shape, is_throwaway, options.is_json, devices, broker, chaos, program)
+        run(cluster.until_its_end())
+    if program is None:
+        note("stopped")
+    elif program.status is None:
+        raise CommandError("interrupted before the command had started", 128 + cluster.ending_signal)
+    else:
+        if chaos:
+            note(chaos.summary())
+        click.get_current_context().exit(program.status)
+
+
+def _check(shape: Shape, devices: int | None, *, has_broker: bool, has_chaos: bool) -> None:
+    """Raises an error if the options contradict each other, or a port is in use."""
+    if shape.base_port + dev_layout.PEER_OFFSET + shape.nodes > 65_535:
+        raise CommandError(
+            f"--base-port {shape.base_port} is too high: the nodes also need ports"
+            f" {dev_layout.PEER_OFFSET} above it"
+        )
+    if devices and shape.secure:
+        raise click.UsageError(
+            "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
+        )
+    if has_broker and shape.secure:
+        raise click.UsageError("the broker of --mqtt lets everybody in, so it does not go with --secure")
+    if has_broker and (devices or 0) > simulate.MQTT_DEVICES_MAX:
+        raise click.UsageError(f"with --mqtt, --fleet may be {simulate.MQTT_DEVICES_MAX}, not {devices}")
+    if has_chaos and len(shape.node_ids()) < CHAOS_NODES_MIN:
+        raise click.UsageError(
+            f"--chaos needs at least {CHAOS_NODES_MIN} nodes, not {len(shape.node_ids())}: a majority must"
+            " stay up while one is down"
+        )
+    if taken := dev_layout.ports_in_use(shape):
+        raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
 
 
 def _start_broker(stack: ExitStack, folder: Path, shape: Shape) -> mosquitto.Mosquitto:
     port = shape.base_port + BROKER_OFFSET
     try:
-        return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / BROKER_FOLDER, port=port))
+        return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / running.BROKER_FOLDER, port=port))
     except RuntimeError as problem:
         raise CommandError(str(problem)) from None
     except OSError as problem:
         raise CommandError(f"no broker can start on port {port}: {problem}") from None
 
 
-async def _supervise(
-    options: Options, folder: Path, shape: Shape, devices: int | None, broker: mosquitto.Mosquitto | None
-) -> None:
-    beside: list[asyncio.Task[None]] = []  # cancelled when the event loop ends
-    processes = supervisor.Supervisor(folder, shape, note)
-
-    async def run_worker() -> None:
-        await dev_worker.until_a_job_exists(folder, shape)
-        log = folder / dev_worker.LOG_FILE
-        note(f"starting a worker: destinations in {folder / dev_worker.CONFIG_FILE}, log {log}")
-        await processes.keep_worker(dev_worker.arguments(folder, shape), log)
-
-    async def ready() -> None:
-        secrets: dict[str, str | None] = {}
-        if shape.secure:
-            ca = dev_layout.certs_home(folder) / "ca.crt"
-            secrets = {"tls_ca": str(ca), "token": await dev_security.enable_rights(folder, shape)}
-        beside.append(asyncio.create_task(dev_worker.tell_folder(folder, shape)))
-        beside.append(asyncio.create_task(run_worker()))
-        await asyncio.sleep(0)
-        if options.is_json:
-            _print_json(shape, secrets)
-        else:
-            _print_welcome(folder, shape, secrets)
-        beside.append(asyncio.create_task(_run_fleet(folder, shape, devices, broker)))
-
-    await processes.run(ready)
+def _write_files(folder: Path, shape: Shape) -> None:
+    dev_layout.write(folder, shape)
+    dev_worker.write_config(folder)
+    if shape.secure:
+        dev_security.make_certificates(folder)
 
 
-async def _run_fleet(
-    folder: Path, shape: Shape, devices: int | None, broker: mosquitto.Mosquitto | None
-) -> None:
-    options, namespace = Options(), simulate.NAMESPACE
-    options.given = {"endpoints": ",".join(map(shape.address, shape.node_ids())), "timeout_s": 15}
-    try:
-        if broker:
-            await simulate.create_namespace(options, namespace)
-            await dev_worker.start_bridge(folder, shape, namespace, broker.url)
-            note(f"the devices of the namespace {namespace} can connect to {broker.url}")
-        elif (folder / BROKER_FOLDER).exists() and not shape.secure:
-            await dev_worker.pause_bridge(shape, namespace)
-        if devices:
-            address = (mosquitto.HOST, broker.port) if broker else None
-            plan = fleet.Plan(devices=devices, bad=simulate.BAD)
-            await simulate.simulate(options, namespace, plan, None, address, is_quiet=True)
-    except (HoldfastError, CommandError) as problem:
-        note(f"the cluster continues without the fleet: {problem}")
-
-
-def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
-    nodes = [{"id": n, "address": shape.address(n), "http": shape.http(n)} for n in shape.node_ids()]
-    facts = {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1}
-    print_json_line({**facts, "console": _console(shape), **secrets})
-
-
-def _console(shape: Shape) -> str:
-    return f"{'https' if shape.secure else 'http'}://{shape.address(shape.first)}/"
-
-
-def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> None:
-    endpoints = ",".join(shape.address(node) for node in shape.node_ids())
-    scheme = "https" if shape.secure else "http"
-    click.echo(f"cluster {shape.cluster_id} is ready")
-    for node in shape.node_ids():
-        log = dev_layout.node_home(folder, node) / "log"
-        click.echo(
-            f"  node {node}  gRPC {shape.address(node)}  HTTP {scheme}://{shape.http(node)}/metrics"
-            f"  log {log}"
-        )
-    if shape.splits:
-        click.echo(f"  {len(shape.splits) + 1} shards, split at {', '.join(map(bytes_text, shape.splits))}")
-    click.echo(f"open the console: {_console(shape)}")
-    click.echo("try in another terminal:")
-    scripts = Path(sysconfig.get_path("scripts"))
-    if shutil.which("holdfast") is None and (scripts / "holdfast").exists():  # as after `make demo`
-        click.echo(f"  export PATH={shlex.quote(str(scripts))}:$PATH")
-    if shape.base_port != 7400:
-        click.echo(f"  export HOLDFAST_ENDPOINTS={endpoints}")
-    if secrets:
-        socket = shlex.quote(f"unix:{dev_layout.node_home(folder, shape.first) / 'data/admin.sock'}")
-        another = f"$(holdfast token create admin --endpoints {socket})"
-        click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
-        click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
-    last = shape.address(shape.node_ids()[-1])
-    click.echo("  holdfast put greeting hello")
-    click.echo(f"  holdfast get greeting --endpoints {last}")
-    click.echo("  holdfast cluster status")
-    if len(shape.node_ids()) >= 3:  # the others are a majority
-        lock = shlex.quote(str(dev_layout.node_home(folder.absolute(), shape.node_ids()[1]) / "data/LOCK"))
-        click.echo("to see leaders move, kill a node that the page Shards names as one; it is restarted:")
-        click.echo(f"  kill -9 $(cat {lock})")
-    click.echo("Ctrl-C stops the cluster and keeps its data.")
+def _plan_chaos(seed: int | None, *, is_live: bool) -> dev_chaos.Chaos:
+    """is_live: print each fault when it has ended. A command's output is not interrupted like that."""
+    seed = secrets.randbelow(1_000_000) if seed is None else seed
+    note(f"chaos: seed {seed}")
+    return dev_chaos.Chaos(seed, lambda fault: note(f"chaos: {fault}") if is_live else None)

@@ -28,8 +28,11 @@ from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
 
 HOST = "127.0.0.1"
+ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only with --all-interfaces
 HTTP_OFFSET = 100
 PEER_OFFSET = 10_000  # as in holdfast_node.config
+BROKER_OFFSET = 483
+"""Makes 7883 of the default port, beside a broker that the machine may have at 1883."""
 NODES_MAX = 9
 SHARDS_MAX = 256
 # `even_splits` spreads keys that start with these characters evenly.
@@ -50,6 +53,7 @@ class Shape(NamedTuple):
     made: bool
     secure: bool = False  # with TLS and rights
     removed: frozenset[int] = frozenset()  # nodes that have left the cluster: see REMOVED_FILE
+    listen: str = HOST  # of the nodes' gRPC ports, for this start only
 
     def node_ids(self) -> list[int]:
         """The nodes that are started, from 1."""
@@ -63,6 +67,11 @@ class Shape(NamedTuple):
     def address(self, node: int) -> str:
         """The gRPC address of a node."""
         return f"{HOST}:{self.base_port + node - 1}"
+
+    @property
+    def endpoints(self) -> str:
+        """The gRPC addresses of all nodes, as HOLDFAST_ENDPOINTS has them."""
+        return ",".join(map(self.address, self.node_ids()))
 
     def http(self, node: int) -> str:
         """The HTTP address of a node: /metrics, /healthz, /readyz."""
@@ -205,11 +214,10 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
         f"cluster_id = {_quoted(shape.cluster_id)}",
         f"node = {node}",
         f"data_dir = {_quoted(str(data.absolute()))}",
-        "",
-        "[web]",
-        'mode = "on"',
-        "",
     ]
+    if shape.listen != HOST:
+        lines += [f"address = {_quoted(shape.address(node).replace(HOST, shape.listen))}", "insecure = true"]
+    lines += ["", "[web]", 'mode = "on"', ""]
     if shape.secure:
         files = {"ca_file": "ca.crt", "cert_file": "node.crt", "key_file": "node.key"}
         certs = certs_home(data.parents[1])

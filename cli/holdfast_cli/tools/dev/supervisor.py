@@ -3,7 +3,8 @@
 If a node dies before the cluster has served, the start fails with the last lines of its log.
 
 Stopping sends SIGTERM to the worker, then to all nodes, and SIGKILL to those that still run after `STOP_S`
-or at the second Ctrl-C. Each has its own session, so that Ctrl-C in the terminal only reaches the supervisor.
+or at the second Ctrl-C. Each has its own process group, so that Ctrl-C only reaches the supervisor. If the
+supervisor is killed, the nodes stop by themselves.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
 import ssl
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,12 +43,35 @@ WORKER = 0  # in place of the id of a node
 PAUSE_LAST_S = 10.0
 LOG_LINES_SHOWN = 15
 _OF_OTHER_CLUSTERS = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
+# Settings of a node that is configured by variables. They would lead a dev node to its files or its cluster.
+_OF_OTHER_NODES = re.compile(
+    "HOLDFAST_(CLUSTER_ID|NODE|SEEDS|JOIN|RESTORE|DATA_DIR|PROCESSES|ADVERTISE|(HTTP_)?ADDRESS|[A-Z]+_PORT"
+    "|AUDIT_FILE|TLS_.*)"
+)
+
+
+def own_environment() -> dict[str, str]:
+    """This process's variables, without those that name another cluster or its credentials."""
+    return {name: value for name, value in os.environ.items() if name not in _OF_OTHER_CLUSTERS}
+
+
+def stop_signals() -> list[signal.Signals]:
+    """The signals that end a dev cluster. Under nohup, SIGHUP does not."""
+    survives_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGINT, signal.SIGTERM, *([] if survives_hangup else [signal.SIGHUP])]
 
 
 class Supervisor:
     """The processes of one cluster. `run` returns when `stop` was called and all processes have ended."""
 
-    def __init__(self, folder: Path, shape: Shape, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, folder: Path, shape: Shape, report: Callable[[str], None], *, is_throwaway: bool = False
+    ) -> None:
+        """is_throwaway: the data is not kept, so the processes are killed at the end without a shutdown."""
+        self.node_ids = shape.node_ids()
+        self._is_throwaway = is_throwaway
+        self._tasks = asyncio.TaskGroup()
+        self._keepers: dict[int, asyncio.Task[None]] = {}
         self._folder = folder
         self._shape = shape
         self._report = report
@@ -67,28 +92,27 @@ class Supervisor:
             self._hurry.set()
         self._stopping.set()
 
-    async def run(self, ready: Callable[[], Awaitable[None] | None]) -> None:
-        """Starts the nodes, calls `ready` when all of them serve, and keeps them running until `stop`.
+    async def run(self, beside: Callable[[], Awaitable[None]]) -> None:
+        """Starts the nodes and keeps them running until `stop`. Runs `beside` from when all of them serve.
 
         Raises CommandError when a node dies before all serve, or when they are not ready in READY_S.
         """
-        loop = asyncio.get_running_loop()
         failed: BaseException | None = None
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self.stop)
         try:
-            async with asyncio.TaskGroup() as tasks:
-                for node in self._shape.node_ids():
-                    tasks.create_task(self._keep(node))
-                tasks.create_task(self._announce(ready))
-        except* CommandError as failures:
-            failed = failures.exceptions[0]
+            async with self._tasks:
+                for node in self.node_ids:
+                    self._start(node)
+                work = self._tasks.create_task(self._when_ready(beside))
+                await self._stopping.wait()
+                work.cancel()
+        except* (CommandError, HoldfastError) as failures:
+            failed = failures
+            while isinstance(failed, BaseExceptionGroup):
+                failed = failed.exceptions[0]
         finally:
             self._stopping.set()
             await self._end([WORKER], "the worker")  # while the nodes serve, so that it can release its jobs
-            await self._end(self._shape.node_ids(), "nodes")
-            for number in (signal.SIGINT, signal.SIGTERM):
-                loop.remove_signal_handler(number)
+            await self._end(self.node_ids, "nodes")
         if failed is not None:
             raise failed
 
@@ -97,7 +121,33 @@ class Supervisor:
         self._worker_arguments, self._logs[WORKER] = arguments, log
         await self._keep(WORKER)
 
+    # ---- faults -------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def killed(self, node: int) -> AsyncIterator[None]:
+        """Kills a node, and starts it again after the block."""
+        self._keepers[node].cancel()
+        process = self._processes[node]
+        _send(process, signal.SIGKILL)
+        await process.wait()
+        del self._processes[node]
+        yield
+        self._start(node)
+
+    @contextlib.asynccontextmanager
+    async def paused(self, node: int) -> AsyncIterator[None]:
+        """Freezes a node for the time of the block."""
+        process = self._processes[node]
+        _send(process, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            _send(process, signal.SIGCONT)
+
     # ---- one process --------------------------------------------------------------
+
+    def _start(self, node: int) -> None:
+        self._keepers[node] = self._tasks.create_task(self._keep(node))
 
     async def _keep(self, node: int) -> None:
         def died(process: asyncio.subprocess.Process, pause: float) -> None:
@@ -111,19 +161,19 @@ class Supervisor:
         await children.keep_running(lambda: self._spawn(node), died, self._stopping, PAUSE_LAST_S)
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
-        environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+        environment = {
+            name: text for name, text in own_environment().items() if not _OF_OTHER_NODES.fullmatch(name)
+        }
         if node == WORKER:
             arguments = ["holdfast_cli", *self._worker_arguments]
-            environment = {
-                name: value for name, value in environment.items() if name not in _OF_OTHER_CLUSTERS
-            }
         else:
             config = dev_layout.node_home(self._folder, node) / "config.toml"
             arguments = ["holdfast_node", "--config", str(config), *([] if self._shape.made else ["--init"])]
+            arguments += ["--process", "1"]  # as a supervised process, it stops when its input is closed
         with self._logs[node].open("ab") as log:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-P", "-m", *arguments, stdin=asyncio.subprocess.DEVNULL, stdout=log,
-                stderr=log, start_new_session=True, env=environment,
+                sys.executable, "-P", "-m", *arguments, stdin=asyncio.subprocess.PIPE, stdout=log,
+                stderr=log, process_group=0, env={**environment, "PYTHONUNBUFFERED": "1"},
             )  # fmt: skip
         if self._is_ready and node in self._processes:
             self._report(f"{_name(node)} restarted (pid {process.pid})")
@@ -139,25 +189,28 @@ class Supervisor:
 
     # ---- getting ready ------------------------------------------------------------
 
-    async def _announce(self, ready: Callable[[], Awaitable[None] | None]) -> None:
+    async def until_it_serves(self) -> None:
+        """Waits until all nodes are ready and all shards have a leader."""
+        while not await self._serves():  # noqa: ASYNC110 - the nodes are other processes
+            await asyncio.sleep(PROBE_EVERY_S)
+
+    async def _when_ready(self, beside: Callable[[], Awaitable[None]]) -> None:
         slow = asyncio.get_running_loop().call_later(SLOW_S, self._report_not_ready)
         try:
             async with asyncio.timeout(READY_S):
-                while not self._stopping.is_set() and not await self._serves():  # noqa: ASYNC110 see below
-                    # The nodes are other processes: nothing here can be awaited.
-                    await asyncio.sleep(PROBE_EVERY_S)
+                await self.until_it_serves()
         except TimeoutError:
+            logs = "--data DIR keeps the logs" if self._is_throwaway else f"see {self._folder}/node-*/log"
             raise CommandError(
-                f"the cluster is not ready after {READY_S:.0f} s; see {self._folder}/node-*/log"
+                f"the cluster is not ready after {READY_S:.0f} s; {logs}"
                 + "".join(f"\n  {line}" for line in self._not_ready_lines())
             ) from None
         finally:
             slow.cancel()
-        if not self._stopping.is_set():
-            self._is_ready = True
-            self._shape = self._shape._replace(made=True)
-            dev_layout.write(self._folder, self._shape)
-            await (ready() or asyncio.sleep(0))
+        self._is_ready = True
+        self._shape = self._shape._replace(made=True)
+        dev_layout.write(self._folder, self._shape)
+        await beside()
 
     def _not_ready_lines(self) -> list[str]:
         return [f"node {node}: {why}" for node, why in self._not_ready.items()]
@@ -167,7 +220,6 @@ class Supervisor:
             self._report(f"not ready yet: {line}")
 
     async def _serves(self) -> bool:
-        """Whether all nodes are ready and all shards have a leader."""
         nodes = self._shape.node_ids()
         ca = dev_layout.certs_home(self._folder) / "ca.crt"
         tls = ssl.create_default_context(cafile=ca) if self._shape.secure else None
@@ -187,10 +239,14 @@ class Supervisor:
     async def _end(self, nodes: Iterable[int], what: str) -> None:
         started = [self._processes[node] for node in nodes if node in self._processes]
         for process in started:
-            with contextlib.suppress(ProcessLookupError):
-                process.terminate()
+            _send(process, signal.SIGKILL if self._is_throwaway else signal.SIGTERM)
         if killed := await children.reap(started, STOP_S, self._hurry):
             self._report(f"killing {what} that did not stop: pid {', '.join(str(p.pid) for p in killed)}")
+
+
+def _send(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
+    with contextlib.suppress(ProcessLookupError):  # it has ended
+        process.send_signal(number)
 
 
 def _name(node: int) -> str:

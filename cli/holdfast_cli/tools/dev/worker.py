@@ -116,7 +116,7 @@ def write_config(folder: Path) -> None:
 def arguments(folder: Path, shape: Shape) -> list[str]:
     """Of the command line that starts the worker."""
     words = ["worker", "--config", str(folder / CONFIG_FILE)]
-    words += ["--endpoints", ",".join(map(shape.address, shape.node_ids()))]
+    words += ["--endpoints", shape.endpoints]
     if shape.secure:
         words += ["--tls-ca", str(certs_home(folder) / "ca.crt"), "--token-file", str(folder / TOKEN_FILE)]
     return words

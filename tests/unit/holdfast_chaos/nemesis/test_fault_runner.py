@@ -13,7 +13,7 @@ from holdfast_chaos.cluster.control_client import NoControlError
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.nemesis.fault_context import FaultContext, Nemesis, ServedDamageError
 from holdfast_chaos.nemesis.fault_runner import PROOFS_MAX, FaultRunner
-from holdfast_chaos.plan.schedule import Planned
+from holdfast_cli.tools.fault_schedule import Planned
 
 from tests.unit.holdfast_chaos.runs import Desk
 

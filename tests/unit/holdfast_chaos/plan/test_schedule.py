@@ -6,7 +6,8 @@ import itertools
 import random
 
 import pytest
-from holdfast_chaos.plan.schedule import KINDS, Times, plan
+from holdfast_chaos.plan.schedule import KINDS
+from holdfast_cli.tools.fault_schedule import Times, plan
 
 TIMES = Times(length=300.0)
 

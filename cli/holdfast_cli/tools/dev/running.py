@@ -1,0 +1,144 @@
+"""What happens beside the nodes of a dev cluster: its worker, a fleet, faults and the user's command."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from holdfast._admin.connection import Connection
+from holdfast._shared.network.settings import VARIABLES, Tls
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.tools.dev import layout as dev_layout
+from holdfast_cli.tools.dev import mosquitto, supervisor, welcome
+from holdfast_cli.tools.dev import security as dev_security
+from holdfast_cli.tools.dev import worker as dev_worker
+from holdfast_cli.tools.fleet import fleet, simulate
+
+if TYPE_CHECKING:
+    from holdfast_cli.tools.dev.chaos import Chaos
+    from holdfast_cli.tools.dev.program import Program
+
+BROKER_FOLDER: Final = "mosquitto"
+TIMEOUT_S: Final = 15.0
+
+
+@dataclass
+class Run:
+    """One start of a dev cluster whose files are written.
+
+    Attributes:
+        is_throwaway: the folder is removed afterwards.
+        devices: how many to simulate.
+        program: the cluster ends with it. None: it ends with a signal.
+        ending_signal: the signal that has stopped the cluster; 0: none.
+    """
+
+    folder: Path
+    shape: dev_layout.Shape
+    is_throwaway: bool
+    is_json: bool
+    devices: int | None
+    broker: mosquitto.Mosquitto | None
+    chaos: Chaos | None
+    program: Program | None
+    ending_signal: int = 0
+
+    async def until_its_end(self) -> None:
+        """Returns when all processes have ended. Raises CommandError, HoldfastError."""
+        processes = supervisor.Supervisor(self.folder, self.shape, note, is_throwaway=self.is_throwaway)
+        for number in supervisor.stop_signals():
+            asyncio.get_running_loop().add_signal_handler(number, self._take_signal, number, processes)
+        await processes.run(lambda: self._beside(processes))
+
+    def _take_signal(self, number: int, processes: supervisor.Supervisor) -> None:
+        if self.program and self.program.has_started and self.program.status is None:
+            self.program.pass_on(number)
+        else:
+            self.ending_signal = number
+            processes.stop()
+
+    async def _beside(self, processes: supervisor.Supervisor) -> None:
+        secrets = await self._secrets()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(dev_worker.tell_folder(self.folder, self.shape))
+            tasks.create_task(self._run_worker(processes))
+            await asyncio.sleep(0)  # commands can ask for the folder from the welcome on
+            if self.is_json:
+                welcome.print_json(self.shape, secrets)
+            elif not self.program:
+                welcome.print_text(self.folder, self.shape, secrets)
+            if await self._prepare_fleet():
+                tasks.create_task(self._run_fleet())
+            token = await self._token(secrets.get("token"))
+            if self.chaos:
+                tasks.create_task(self._run_chaos(self.chaos, processes, token))
+            if self.program:
+                await self.program.run(self._environment(token))
+                processes.stop()
+
+    # ---- credentials ----
+
+    @property
+    def _ca(self) -> Path:
+        return dev_layout.certs_home(self.folder) / "ca.crt"
+
+    async def _secrets(self) -> dict[str, str | None]:
+        if not self.shape.secure:
+            return {}
+        return {"tls_ca": str(self._ca), "token": await dev_security.enable_rights(self.folder, self.shape)}
+
+    async def _token(self, first: str | None) -> str:
+        """The token for the faults and the command. first: the one that only the first start gets."""
+        if self.shape.secure and (self.chaos or self.program):
+            return first or await dev_security.new_token(self.folder, self.shape, "a run of holdfast dev")
+        return ""
+
+    def _environment(self, token: str) -> dict[str, str]:
+        credentials = {VARIABLES["ca"]: str(self._ca), "HOLDFAST_TOKEN": token} if token else {}
+        return {**supervisor.own_environment(), "HOLDFAST_ENDPOINTS": self.shape.endpoints, **credentials}
+
+    # ---- the parts ----
+
+    async def _run_worker(self, processes: supervisor.Supervisor) -> None:
+        await dev_worker.until_a_job_exists(self.folder, self.shape)
+        log = self.folder / dev_worker.LOG_FILE
+        note(f"starting a worker: destinations in {self.folder / dev_worker.CONFIG_FILE}, log {log}")
+        await processes.keep_worker(dev_worker.arguments(self.folder, self.shape), log)
+
+    async def _run_chaos(self, chaos: Chaos, processes: supervisor.Supervisor, token: str) -> None:
+        tls = self.shape.secure and Tls(self._ca)
+        async with Connection.to(self.shape.endpoints, TIMEOUT_S, tls, token) as admin:
+            await chaos.run(processes, admin)
+
+    async def _prepare_fleet(self) -> bool:
+        """Makes the namespace and the bridge, which the command may need. True: devices can start."""
+        namespace = simulate.NAMESPACE
+        try:
+            if self.broker or self.devices:
+                await simulate.create_namespace(self._options(), namespace)
+            if self.broker:
+                await dev_worker.start_bridge(self.folder, self.shape, namespace, self.broker.url)
+                note(f"the devices of the namespace {namespace} can connect to {self.broker.url}")
+            elif (self.folder / BROKER_FOLDER).exists() and not self.shape.secure:
+                await dev_worker.pause_bridge(self.shape, namespace)
+        except (HoldfastError, CommandError) as problem:
+            note(f"the cluster continues without the fleet: {problem}")
+            return False
+        return bool(self.devices)
+
+    async def _run_fleet(self) -> None:
+        address = (mosquitto.HOST, self.broker.port) if self.broker else None
+        plan = fleet.Plan(devices=self.devices or 0, bad=simulate.BAD)
+        try:
+            await simulate.simulate(self._options(), simulate.NAMESPACE, plan, None, address, is_quiet=True)
+        except (HoldfastError, CommandError) as problem:
+            note(f"the cluster continues without the fleet: {problem}")
+
+    def _options(self) -> Options:
+        options = Options()
+        options.given = {"endpoints": self.shape.endpoints, "timeout_s": TIMEOUT_S}
+        return options
