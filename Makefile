@@ -100,11 +100,11 @@ differential: setup #: generated programs through write-behind and as plain SQL:
 	$(PY) -m tests.differential --seeds $(or $(SEEDS),200) $(if $(DATABASE),--database $(DATABASE)) \
 	  $(if $(RESULTS),--results $(RESULTS)) $(ARGS)
 chaos: setup #: break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
-	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) --rate-min $(or $(CHAOS_RATE),50) \
+	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) $(if $(CHAOS_RATE),--rate-min $(CHAOS_RATE)) \
 	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-hosts: setup #: three hosts, TLS, 1000 operations/s: a kill, new certificates, a new CA, a move; no call may fail (root)
 	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
-	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --hands 60 \
+	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
 	  $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-upgrade: setup #: the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
 	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
@@ -117,7 +117,7 @@ chaos-time: setup #: short times to live and locks of 1 s under every fault that
 	$(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
 	  --p99-ms 60000 --recovery-ms 10000 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-unary: setup #: unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
-	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
+	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --in-flight 8 $(SERVICE_CHAOS)
 chaos-recover: setup #: destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
 	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-write-behind: setup #: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min

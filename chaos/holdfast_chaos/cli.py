@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import textwrap
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -27,8 +28,9 @@ from holdfast_chaos.cluster import host_network, releases
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run, zoo_judge, zoo_run
 from holdfast_chaos.fleets.stage import Programs
-from holdfast_chaos.history.record import Header, RecordError
+from holdfast_chaos.history.record import Header, Record, RecordError
 from holdfast_chaos.history.record_file import load
+from holdfast_chaos.limits import MIXED_RATE_MIN, OPERATIONS_MIN, RECOVERY_REQUESTS, Limits
 from holdfast_chaos.linearizability.search import STEPS_MAX
 from holdfast_chaos.nemesis.registry import (
     MAINTENANCE,
@@ -40,18 +42,20 @@ from holdfast_chaos.nemesis.registry import (
     fitting,
 )
 from holdfast_chaos.plan.schedule import KINDS
-from holdfast_chaos.plan.workload_generators import GENERATORS
-from holdfast_chaos.record_check import WORKLOADS, Budget, check_record
+from holdfast_chaos.plan.workload_generators import DESCRIPTIONS, GENERATORS
+from holdfast_chaos.record_check import CHECKERS, WORKLOADS, Budget, check_record
 from holdfast_chaos.recovery import judge
 from holdfast_chaos.recovery.run import run_seed
 from holdfast_chaos.regions import judge as regions_judge
 from holdfast_chaos.regions import run as regions_run
 from holdfast_chaos.reporting.report import page
-from holdfast_chaos.runner import Outcome, RunOptions, check_run, plan_of, run
+from holdfast_chaos.reporting.wording import MEANINGS, WHY_LONGER, rule_of, time_spent
+from holdfast_chaos.runner import Outcome, RunOptions, check_run, expected_load_s, plan_of, run
 from holdfast_chaos.scenarios import DAMAGE, SCENARIOS, scenario_runs
-from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.verdict import CheckResult, Verdict, as_json, label_of, overall
 
 REPORT: Final = "report.html"
+WIDTH: Final = 110
 EXIT: Final = {Verdict.VALID: 0, Verdict.INVALID: 1, Verdict.UNKNOWN: 3, Verdict.VOID: 3}
 CHECK_S: Final = 300.0
 """Limit for all searches of a run. Keys not searched by then are UNKNOWN; `check` can be given more time."""
@@ -59,7 +63,7 @@ _SEVERITY: Final = (0, 3, 1)
 """Exit statuses, best first: of several runs the worst counts."""
 _LIMITS: Final = regions_judge.Limits()
 _LEASES: Final = click.option(
-    "--leases", is_flag=True, help="The namespace has leases. A run in which they serve no read is void."
+    "--leases", is_flag=True, help="Turn read leases on. A run in which they serve no read is void."
 )
 
 
@@ -69,22 +73,37 @@ class NoRunError(click.ClickException):
     exit_code = 3
 
 
-def _availability_options(function: Callable[..., None]) -> Callable[..., None]:
-    """--recovery-ms, --p99-ms."""
-    function = click.option(
-        "--p99-ms",
-        type=float,
-        default=500.0,
-        show_default=True,
-        help="Latency bound while a fault leaves a majority up.",
-    )(function)
-    return click.option(
-        "--recovery-ms",
-        type=float,
-        default=2000.0,
-        show_default=True,
-        help="Writes must succeed within this time after a fault is healed.",
-    )(function)
+def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
+    """--rate-min, --operations-min, --recovery-ms, --p99-ms."""
+    for option in (
+        click.option(
+            "--p99-ms",
+            type=float,
+            default=500.0,
+            show_default=True,
+            help="Limit for the 99th percentile of latency while a fault leaves a majority up.",
+        ),
+        click.option(
+            "--recovery-ms",
+            type=float,
+            help="Writes must succeed within this time after a fault is healed."
+            f" [default: 2000, or the time for {RECOVERY_REQUESTS} requests if that is longer]",
+        ),
+        click.option(
+            "--operations-min",
+            type=click.IntRange(1),
+            help="Operations that must be answered in all, or the run is void. [default: --rate-min times"
+            f" --time; without --rate-min, at least {OPERATIONS_MIN}]",
+        ),
+        click.option(
+            "--rate-min",
+            type=float,
+            help="Operations per second that must be answered, or the run is void. [default: a sixth of the"
+            f" rate, at most 100 ({MIXED_RATE_MIN:g} in scenarios and campaigns)]",
+        ),
+    ):
+        function = option(function)
+    return function
 
 
 def _job_options(function: Callable[..., None]) -> Callable[..., None]:
@@ -94,7 +113,7 @@ def _job_options(function: Callable[..., None]) -> Callable[..., None]:
             "--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]"
         ),
         click.option(
-            "--worker-program", default="holdfast.cli", help="The same for a worker's command line."
+            "--worker-program", default="holdfast.cli", help="Runs a worker: the arguments after `python -m`."
         ),
         click.option(
             "--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`."
@@ -112,32 +131,59 @@ def _job_options(function: Callable[..., None]) -> Callable[..., None]:
 
 @click.group("holdfast_chaos")
 def root() -> None:
-    """Injects faults into a cluster and checks what its clients observed."""
+    """Injects faults into a cluster and checks what its clients observed.
+
+    \b
+    A run ends with a verdict and its exit status:
+      valid    0  no rule was broken
+      invalid  1  a rule was broken
+      unknown  3  a checker could not finish
+      void     3  too little happened to prove anything
+    """  # noqa: D301 - \b is click's, not Python's
 
 
 @root.command("run")
-@click.option("--workload", type=click.Choice(sorted(GENERATORS)), default="register", show_default=True)
+@click.option(
+    "--workload",
+    type=click.Choice(sorted(GENERATORS)),
+    default="register",
+    show_default=True,
+    help="What the clients do; see `list`.",
+)
 @click.option(
     "--nemesis",
     default="",
-    help="Names with commas, or `all` (no freeze, no maintenance); see `list`. [default: none]",
+    help="The kinds of faults to inject, with commas; see `list`. `all` leaves out freeze, and those that"
+    " need --hosts or --release. [default: none]",
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True)
-@click.option("--time", "seconds", type=click.FloatRange(8), default=60.0, show_default=True, help="Seconds.")
+@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="In the cluster.")
 @click.option(
-    "--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Requests per second."
-)
-@click.option(
-    "--rate-min",
-    type=float,
-    default=100.0,
+    "--time",
+    "seconds",
+    type=click.FloatRange(8),
+    default=60.0,
     show_default=True,
-    help="Answered operations per second; a run with fewer is void.",
+    help="Seconds of load for which faults are planned. Healing and --rest prolong it; starting the nodes,"
+    " final reads and checking come on top.",
 )
-@click.option("--clients", type=click.IntRange(1), default=12, show_default=True)
 @click.option(
-    "--hands", type=click.IntRange(1), default=3, show_default=True, help="Operations in flight per client."
+    "--rate",
+    type=click.FloatRange(1),
+    default=600.0,
+    show_default=True,
+    help="Requests per second of all clients together.",
 )
+@click.option(
+    "--clients", type=click.IntRange(1), default=12, show_default=True, help="Each has its own session."
+)
+@click.option(
+    "--in-flight",
+    type=click.IntRange(1),
+    default=3,
+    show_default=True,
+    help="Concurrent operations per client.",
+)
+@click.option("--hands", type=click.IntRange(1), hidden=True, help="The earlier name of --in-flight.")
 @click.option("--seed", type=int, help="For requests and faults. [default: from the clock]")
 @click.option(
     "--interval",
@@ -147,13 +193,17 @@ def root() -> None:
     help="Average seconds between the starts of two faults.",
 )
 @click.option(
-    "--side-by-side", type=click.IntRange(1), default=1, show_default=True, help="Faults at a time."
+    "--side-by-side", type=click.IntRange(1), default=1, show_default=True, help="Faults that may overlap."
 )
 @click.option(
-    "--rest", type=float, default=2.5, show_default=True, help="Seconds without a fault after a single fault."
+    "--rest",
+    type=float,
+    default=2.5,
+    show_default=True,
+    help="Seconds to wait before a fault that overlaps no other, so that recovery can be seen.",
 )
-@_availability_options
-@click.option("--in-order", is_flag=True, help="Run the nemeses once, as they are listed.")
+@_limit_options
+@click.option("--in-order", is_flag=True, help="Inject each fault of --nemesis once, in that order.")
 @click.option(
     "--deadline",
     type=click.FloatRange(0.1),
@@ -185,10 +235,20 @@ def root() -> None:
     help=f"The nodes start with this program: {', '.join(releases.COMMITS)}, latest, or a commit.",
 )
 @click.option("--program", default="", help="Runs a node: the arguments after `python -m`.")
-@click.option("--scenario", type=click.Choice(sorted(SCENARIOS)), help="Replaces --workload and --nemesis.")
+@click.option(
+    "--scenario",
+    type=click.Choice(sorted(SCENARIOS)),
+    help="A series of runs that share --time, instead of --workload and --nemesis; see `list`.",
+)
 @click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
 def run_command(
-    out: Path | None, nemesis: str, program: str, seed: int | None, scenario: str | None, **facts: Any
+    out: Path | None,
+    nemesis: str,
+    program: str,
+    seed: int | None,
+    scenario: str | None,
+    in_flight: int,
+    **facts: Any,
 ) -> None:
     """Starts a cluster, injects faults, and checks what its clients observed.
 
@@ -196,7 +256,7 @@ def run_command(
     Examples:
       # Kill the leader again and again for a minute
       python -m holdfast_chaos run --workload register --nemesis kill-leader
-      # Every nemesis in turn, with several workloads, for ten minutes
+      # Every kind of fault in turn, with several workloads, for ten minutes
       python -m holdfast_chaos run --scenario all --time 600
       # On three hosts with TLS, no caller notices a new CA or a new address
       python -m holdfast_chaos run --hosts --nemesis replace-ca,move-node --no-errors
@@ -206,14 +266,34 @@ def run_command(
     seed = time.time_ns() % 1_000_000 if seed is None else seed
     folder = _new_folder(out)
     started = ("-m", *program.split()) if program else ()
+    limits = Limits(*(facts.pop(name) for name in Limits._fields))
     facts["hosts"] = facts["hosts"] or ""
+    facts["hands"] = facts["hands"] or in_flight
     nemeses = nemeses_named(nemesis, facts["nodes"], on_hosts=bool(facts["hosts"]))
     base = RunOptions(nemeses=nemeses, seed=seed, program=started, **facts)
     _check_needs(base)
+    planned = scenario_runs(scenario, base._replace(rate_min=MIXED_RATE_MIN)) if scenario else [("", base)]
+    parts = [(name, _with_limits(options, limits)) for name, options in planned]
     if base.hosts:
         host_network.isolate()
-    parts = [("", base)] if scenario is None else scenario_runs(scenario, base)
+    if len(parts) > 1:
+        load_s = sum(expected_load_s(options) for _, options in parts)
+        click.echo(f"{len(parts)} runs, each on a new cluster, with {load_s:.0f} s of load or more", err=True)
     raise SystemExit(max([_one_run(options, folder / name) for name, options in parts], key=_SEVERITY.index))
+
+
+def _with_limits(options: RunOptions, limits: Limits) -> RunOptions:
+    """The options with their limits. Raises UsageError if the run is too small to count."""
+    options = limits.applied_to(options)
+    load = f"the workload {options.workload} sends {options.rate:g} requests per second"
+    if options.rate * options.seconds < (options.operations_min or 0):
+        raise click.UsageError(
+            f"{load} for {options.seconds:g} s, but a run needs {options.operations_min} answers to count:"
+            " raise --rate or --time"
+        )
+    if options.rate < options.rate_min:
+        click.echo(f"warning: {load}, below --rate-min {options.rate_min:g}: expect a void run", err=True)
+    return options
 
 
 def _check_needs(options: RunOptions) -> None:
@@ -243,18 +323,54 @@ def _one_run(options: RunOptions, folder: Path) -> int:
 
 def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
     options = options._replace(command=command_of(options))
-    skipped = set(options.nemeses) - {fault.name for fault in plan_of(options)}
-    if skipped:
-        click.echo(f"the run is too short for: {', '.join(sorted(skipped))}", err=True)
+    _announce(options)
+    began = time.monotonic()
     try:
         path = uvloop.run(run(options, folder, lambda line: click.echo(line, err=True)))
     except NodeEndedError as problem:
         raise NoRunError(str(problem)) from problem
+    stopped = time.monotonic()
+    click.echo(f"checking the record; keys not checked within {CHECK_S:g} s count as unknown", err=True)
     outcome = check_run(path, CHECK_S)
-    _print(outcome.record.header, outcome.results)
     (folder / REPORT).write_text(page(outcome.record, outcome.results), encoding="utf-8")
+    _print(outcome.record.header, outcome.results)
+    _print_times(outcome.record, stopped - began, time.monotonic() - stopped)
     click.echo(f"report: {folder / REPORT}")
     return outcome
+
+
+def _announce(options: RunOptions) -> None:
+    """Says what the run will do, and how long that takes."""
+    plan, load_s = plan_of(options), expected_load_s(options)
+    text = (
+        f"Plan: start {options.nodes} nodes, send requests for {load_s:.0f} s or more (faults: {len(plan)}),"
+        " read everything back, and check the record."
+    )
+    if load_s >= options.seconds + 1:
+        text += f" The load exceeds --time {options.seconds:g} because {WHY_LONGER}."
+    if plan and options.recovery_ms > 1000 * options.rest:
+        text += (
+            f" Recovery is judged only where {options.recovery_ms / 1000:g} s without faults follow"
+            " (--recovery-ms); a longer --rest gives more of these."
+        )
+    click.echo(_wrapped(text), err=True)
+    if skipped := set(options.nemeses) - {fault.name for fault in plan}:
+        click.echo(f"the run is too short for: {', '.join(sorted(skipped))}; raise --time", err=True)
+
+
+def _print_times(record: Record, running_s: float, checking_s: float) -> None:
+    recorded_s = record.events[-1].time_ns / 1e9 if record.events else 0.0
+    sentences = (
+        f"The run took {running_s + checking_s:.0f} s.",
+        time_spent(record),
+        f"Starting and stopping the nodes took {running_s - recorded_s:.0f} s, checking {checking_s:.0f} s.",
+    )
+    click.echo(_wrapped(" ".join(filter(None, sentences))))
+
+
+def _wrapped(text: str, indent: int = 0) -> str:
+    margin = " " * indent
+    return textwrap.fill(text, WIDTH, initial_indent=margin, subsequent_indent=margin, break_on_hyphens=False)
 
 
 @root.command("campaign")
@@ -272,15 +388,10 @@ def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
     help="Start no run after this time; 0: only summarize the results file.",
 )
 @click.option("--first-seed", type=int, default=1, show_default=True, help="For a new campaign.")
-@click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True)
 @click.option(
-    "--rate-min",
-    type=float,
-    default=50.0,
-    show_default=True,
-    help="Answered operations per second; a run with fewer is void.",
+    "--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Requests per second."
 )
-@_availability_options
+@_limit_options
 @_LEASES
 @click.option("--commit", default="", help="Recorded in each line. [default: from git]")
 @click.option("--keep", type=click.Path(path_type=Path), help="Keeps runs that are not valid in this folder.")
@@ -296,10 +407,12 @@ def campaign_command(
     """  # noqa: D301 - \b is click's, not Python's
     end = time.monotonic() + 60 * minutes
     commit = commit or _commit()
+    limits = Limits(*(facts.pop(name) for name in Limits._fields))
+    base = RunOptions(rate_min=MIXED_RATE_MIN, **facts)
     while time.monotonic() < end:
         seed = next_seed(lines(results), first_seed)
         folder = Path(tempfile.mkdtemp(prefix="holdfast-campaign-")) / str(seed)
-        outcome = _run_and_report(options_of(seed, RunOptions(**facts)), folder)
+        outcome = _run_and_report(_with_limits(options_of(seed, base), limits), folder)
         with results.open("a", encoding="utf-8") as file:
             file.write(json.dumps(line_of(outcome, commit)) + "\n")
         if keep is not None and outcome.verdict is not Verdict.VALID:
@@ -312,7 +425,13 @@ def campaign_command(
 
 
 @root.command("recover")
-@click.option("--seeds", type=click.IntRange(0), default=50, show_default=True, help="How many.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(0),
+    default=50,
+    show_default=True,
+    help="Number of runs, each with its own seed.",
+)
 @click.option("--first-seed", type=int, default=1, show_default=True)
 @click.option(
     "--out",
@@ -392,12 +511,23 @@ def write_behind_command(
 
 @root.command("regions")
 @click.option(
-    "--time", "seconds", type=click.FloatRange(1), default=20.0, show_default=True, help="Of the lag."
+    "--time",
+    "seconds",
+    type=click.FloatRange(1),
+    default=20.0,
+    show_default=True,
+    help="Seconds in which the mirror's lag is measured. The failover and the way back come on top.",
 )
 @click.option(
     "--rate", type=click.FloatRange(10), default=_LIMITS.rate, show_default=True, help="Writes a second."
 )
-@click.option("--delay-ms", type=click.FloatRange(0, 1000), default=50.0, show_default=True, help="Each way.")
+@click.option(
+    "--delay-ms",
+    type=click.FloatRange(0, 1000),
+    default=50.0,
+    show_default=True,
+    help="Network delay between the regions, each way.",
+)
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="In each region.")
 @click.option("--wipe", is_flag=True, help="The lost region also loses its disks.")
 @click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but no time or rate.")
@@ -426,9 +556,23 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
 
 
 @root.command("rollout")
-@click.option("--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Devices.")
-@click.option("--good", type=click.IntRange(100), default=100_000, show_default=True, help="Devices.")
-@click.option("--kills", type=click.IntRange(2), default=6, show_default=True, help="In the good rollout.")
+@click.option(
+    "--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Devices in the bad rollout."
+)
+@click.option(
+    "--good",
+    type=click.IntRange(100),
+    default=100_000,
+    show_default=True,
+    help="Devices in the good rollout.",
+)
+@click.option(
+    "--kills",
+    type=click.IntRange(2),
+    default=6,
+    show_default=True,
+    help="Processes killed during the good rollout.",
+)
 @_job_options
 def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
     """Checks that a bad rollout stops and is undone, and that a good one reaches each device once.
@@ -449,7 +593,7 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
 @click.option("--devices", type=click.IntRange(50, 10_000), default=1000, show_default=True)
 @click.option(
     "--time", "seconds", type=click.FloatRange(0, mqtt_run.ROUND_S), default=mqtt_run.ROUND_S,
-    show_default=True, help="Of the measurement.",
+    show_default=True, help="Seconds in which deltas are timed. The restarts come on top.",
 )  # fmt: skip
 @click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but not the time.")
 @_job_options
@@ -469,10 +613,18 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
 
 
 @root.command("zoo")
-@click.option("--seeds", type=click.IntRange(0), default=200, show_default=True, help="How many.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(0),
+    default=200,
+    show_default=True,
+    help="Number of runs, each with its own seed.",
+)
 @click.option("--first-seed", type=click.IntRange(1), default=1, show_default=True)
 @click.option(
-    "--log", type=click.Choice(["shown", "hidden"]), help="The broker's log. [default: each for some seeds]"
+    "--log",
+    type=click.Choice(["shown", "hidden"]),
+    help="Whether the bridge gets the broker's log. [default: each for some seeds]",
 )
 @click.option(
     "--out",
@@ -482,7 +634,9 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     help="Gets results.jsonl and the logs. Seeds with a result are skipped.",
 )
 @click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
-@click.option("--worker-program", default="holdfast.cli", help="The same for a worker's command line.")
+@click.option(
+    "--worker-program", default="holdfast.cli", help="Runs a worker: the arguments after `python -m`."
+)
 def zoo_command(
     seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
 ) -> None:
@@ -546,7 +700,7 @@ def _end_with(result: CheckResult, folder: Path) -> NoReturn:
     """Prints and saves the result of a run that has one checker. Of a valid run, only the logs stay."""
     (folder / "verdict.json").write_text(json.dumps(as_json([result]), indent=2), encoding="utf-8")
     for name, figure in result.figures.items():
-        click.echo(f"  {name.replace('_', ' '):<40} {figure}")
+        click.echo(f"  {label_of(name):<40} {figure}")
     _print_findings(result)
     if result.verdict is Verdict.VALID:
         for data in list(folder.rglob("node-*/data")):
@@ -588,8 +742,8 @@ def command_of(options: RunOptions) -> str:
     words = ["python -m holdfast_chaos run"]
     words += [f"--nemesis {','.join(options.nemeses)}"] if options.nemeses else []
     words += [f'--program "{" ".join(options.program[1:])}"'] if options.program else []
-    shown = {"time": options.seconds, **options._asdict()}
-    for name in ("nemeses", "program", "seconds", "command"):
+    shown = {"time": options.seconds, "in_flight": options.hands, **options._asdict()}
+    for name in ("nemeses", "program", "seconds", "hands", "command"):
         del shown[name]
     for name, value in shown.items():
         if value is not False and value not in ("", None):
@@ -599,16 +753,19 @@ def command_of(options: RunOptions) -> str:
 
 @root.command("list")
 def list_command() -> None:
-    """Lists the workloads, the nemeses and the scenarios."""
-    click.echo("workloads and their checkers:")
+    """Lists the workloads, the checkers, the kinds of faults and the scenarios."""
+    click.echo("workloads (--workload), and their checkers:")
     for name in sorted(GENERATORS):
-        click.echo(f"  {name:<10} {', '.join(WORKLOADS[name])}")
-    click.echo("nemeses:")
+        click.echo(f"  {name:<10} {DESCRIPTIONS[name]} [{', '.join(WORKLOADS[name])}]")
+    click.echo("checkers, and what they demand:")
+    for name, checker in sorted(CHECKERS.items()):
+        click.echo(f"  {name:<16} {checker.rule}")
+    click.echo("kinds of faults (--nemesis), and how long each lasts:")
     for name, kind in KINDS.items():
         if name in NEMESES:
             about = (NEMESES[name].__doc__ or "").strip().splitlines()[0]
             click.echo(f"  {name:<20} {kind.shortest_s:g}-{kind.longest_s:g} s  {about}")
-    click.echo("scenarios:")
+    click.echo("scenarios (--scenario), with the workload and the faults of each run:")
     for name, parts in SCENARIOS.items():
         for part in parts:
             click.echo(f"  {name:<10} {part.workload:<10} {', '.join(part.nemeses)}")
@@ -682,8 +839,11 @@ def _print(header: Header, results: Iterable[CheckResult]) -> None:
     click.echo(
         f"{header.workload} on {header.nodes} nodes, {faults}, seed {header.seed}: {overall(every).upper()}"
     )
+    click.echo(MEANINGS[overall(every)])
     for result in every:
-        click.echo(f"  {result.checker:<16} {result.verdict:<8} {result.checked}".rstrip())
+        click.echo(f"  {result.checker:<16} {result.verdict:<8} {rule_of(result.checker)}".rstrip())
+        if result.checked:
+            click.echo(_wrapped(result.checked, indent=28))
         _print_findings(result)
     click.echo(f"repeat with: {header.command}")
 

@@ -105,26 +105,56 @@ def _availability(case: Case) -> CheckResult:
     return availability.check(case.operations, case.notes, wanted)
 
 
-_CHECKERS: Final[dict[str, Callable[[Case], CheckResult]]] = {
-    "linearizability": _registers,
-    "units": _units,
-    "append": lambda case: append_list.check(case.operations),
-    "set": lambda case: sets.check(case.operations),
-    "counter": lambda case: counter.check(case.operations),
-    "bank": _bank,
-    "values": lambda case: values.check(case.operations),
-    "guarantees": _guarantees,
-    "watch": _watch,
-    "ttl": lambda case: ttl.check(case.operations, _clocks(case)),
-    "locks": lambda case: locks.check(case.notes, _clocks(case)),
-    "replicas": lambda case: replicas.check(case.notes),
-    "availability": _availability,
-    "fleet": lambda case: fleet.check(case.notes),
-    "cache": lambda case: cache.check(case.notes),
-    "calls": lambda case: calls.check(case.operations),
-    "leases": lambda case: leases.check(case.operations),
-    "labels": lambda case: labels.check(case.notes),
-    "completion": lambda case: completion.check(case.notes, has_end=case.setting("has_end", False)),
+class Checker(NamedTuple):
+    """rule: what it demands, as terminal and report say it."""
+
+    check: Callable[[Case], CheckResult]
+    rule: str
+
+
+CHECKERS: Final[dict[str, Checker]] = {
+    "linearizability": Checker(_registers, "Each key behaves as if it had a single copy."),
+    "units": Checker(_units, "Transactions and scans on a group of keys are linearizable."),
+    "append": Checker(
+        lambda case: append_list.check(case.operations),
+        "No acknowledged element of a list is lost, duplicated or reordered.",
+    ),
+    "set": Checker(
+        lambda case: sets.check(case.operations), "Acknowledged elements stay, and no others appear."
+    ),
+    "counter": Checker(
+        lambda case: counter.check(case.operations),
+        "Each sum lies between the acknowledged and the attempted increments.",
+    ),
+    "bank": Checker(_bank, "Transfers are atomic and keep the total."),
+    "values": Checker(
+        lambda case: values.check(case.operations),
+        "Every value that is read was written, and no write is applied twice.",
+    ),
+    "guarantees": Checker(
+        _guarantees, "A session reads its own writes and never goes back; no read is staler than allowed."
+    ),
+    "watch": Checker(_watch, "Watches get every change once and in order."),
+    "ttl": Checker(lambda case: ttl.check(case.operations, _clocks(case)), "No key expires early or late."),
+    "locks": Checker(lambda case: locks.check(case.notes, _clocks(case)), "No lock has two holders at once."),
+    "replicas": Checker(
+        lambda case: replicas.check(case.notes), "Replicas agree on log and state, and a term has one leader."
+    ),
+    "availability": Checker(
+        _availability, "Each fault takes effect, enough is answered, and the cluster recovers in time."
+    ),
+    "fleet": Checker(lambda case: fleet.check(case.notes), "Devices get exactly the changes they missed."),
+    "cache": Checker(lambda case: cache.check(case.notes), "No read returns a row that was invalidated."),
+    "calls": Checker(lambda case: calls.check(case.operations), "No call fails or has an unknown outcome."),
+    "leases": Checker(lambda case: leases.check(case.operations), "Read leases have served some reads."),
+    "labels": Checker(
+        lambda case: labels.check(case.notes),
+        "The cluster's metadata loses no write; a node's label is the probe.",
+    ),
+    "completion": Checker(
+        lambda case: completion.check(case.notes, has_end=case.setting("has_end", False)),
+        "The run reaches its end, and the cluster is healthy again.",
+    ),
 }
 WORKLOADS: Final[dict[str, tuple[str, ...]]] = {
     "register": ("linearizability", "values", "guarantees"),
@@ -167,7 +197,7 @@ def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckRes
 
 def _run_checker(name: str, case: Case) -> CheckResult:
     try:
-        return _CHECKERS[name](case)._replace(checker=name)
+        return CHECKERS[name].check(case)._replace(checker=name)
     except Exception as problem:  # noqa: BLE001 - any failure means that the record was not checked
         question = Finding("broken checker", f"{type(problem).__name__}: {problem}")
         return conclude(name, undecided=[question])

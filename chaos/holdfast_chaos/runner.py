@@ -27,10 +27,11 @@ from holdfast import WatchPoint
 
 from holdfast_chaos.cluster.cluster import PLAIN_NODE, Cluster
 from holdfast_chaos.cluster.host_cluster import HostCluster
-from holdfast_chaos.history.record import Header, Record
+from holdfast_chaos.history.operation import Ending
+from holdfast_chaos.history.record import LOAD_END, Header, Record
 from holdfast_chaos.history.record_file import RecordFile, load
 from holdfast_chaos.nemesis.fault_context import Nemesis
-from holdfast_chaos.nemesis.fault_runner import FaultRunner
+from holdfast_chaos.nemesis.fault_runner import FaultRunner, expected_end_s
 from holdfast_chaos.nemesis.registry import (
     MAINTENANCE,
     MOVES_SHARDS,
@@ -76,7 +77,7 @@ class RunOptions(NamedTuple):
     Attributes:
         seconds: of load and faults, including the fault-free start and end.
         rate: requests per second of all clients together.
-        hands: operations that each client may have in flight.
+        hands: operations that each client may have in flight: `--in-flight`.
         rate_min: answered operations per second, during faults and overall; a run with fewer is VOID.
         interval: average seconds between the starts of two faults.
         side_by_side: faults at a time.
@@ -94,6 +95,7 @@ class RunOptions(NamedTuple):
             deadline, so p99_ms is not demanded.
         max_mib: the namespace gets the default policy and this limit on its bytes; None: CLOCK, no limit.
         leases: the namespace has leases; with `release`, once the upgrade is finalized.
+        operations_min: answered operations in all; None: `rate_min` for all its seconds.
     """
 
     workload: str = "register"
@@ -120,6 +122,7 @@ class RunOptions(NamedTuple):
     unary: bool = False
     max_mib: int | None = None
     leases: bool = False
+    operations_min: int | None = None
 
 
 class Outcome(NamedTuple):
@@ -146,8 +149,9 @@ def _environment(options: RunOptions) -> dict[str, str]:
 
 def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
     """The record's header: the facts of the run that checkers need."""
+    by_rate = int(options.rate_min * options.seconds)
     demands = {
-        "operations_min": int(options.rate_min * options.seconds),
+        "operations_min": by_rate if options.operations_min is None else options.operations_min,
         "rate_min": options.rate_min,
         "recovery_ms": options.recovery_ms,
         "p99_ms": None if options.unary else options.p99_ms,
@@ -185,6 +189,11 @@ def plan_of(options: RunOptions) -> tuple[schedule.Planned, ...]:
     return schedule.plan(random.Random(options.seed), kinds, times, side_by_side=options.side_by_side)
 
 
+def expected_load_s(options: RunOptions) -> float:
+    """How long the clients send requests if healing takes no time. No fault is dropped to save time."""
+    return max(options.seconds, expected_end_s(plan_of(options), options.rest) + QUIET_S)
+
+
 async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = lambda _: None) -> Path:
     """Runs and writes the record into a new folder. Raises FileExistsError; notes other failures."""
     folder.mkdir(parents=True)  # noqa: ASYNC240 - nothing else runs yet
@@ -212,7 +221,7 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
             await cluster.admin.use_leases()
         if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()
-        say(f"{options.nodes} nodes are ready; {len(plan)} faults in {options.seconds:g} s")
+        say(f"{options.nodes} nodes are ready; the load begins")
         with RecordFile(path, header) as file:
             recorder = Recorder(file)
             try:
@@ -319,6 +328,8 @@ class Run:
             if not MOVES_SHARDS & set(self._options.nemeses):
                 await self._note_shards()
             await self._under_load(watchers)
+            self._recorder.note(LOAD_END)
+            self._say(f"{self._recorder.now_s:.0f} s: the load has ended; final reads and health checks")
             await self._healed()
             await self._client_pool.read_finally()
             await self._label_operator.read_finally()
@@ -425,7 +436,7 @@ class Run:
         """Reports progress every ten seconds."""
         while True:
             await asyncio.sleep(10.0)
-            counts = ", ".join(f"{type_.value} {n}" for type_, n in sorted(self._recorder.counts.items()))
+            counts = ", ".join(f"{self._recorder.counts[ending]} {ending}" for ending in Ending)
             self._say(f"{self._recorder.now_s:.0f} s: {counts}")
 
 

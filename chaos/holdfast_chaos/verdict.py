@@ -23,6 +23,33 @@ from typing import Any, Final, NamedTuple
 FINDINGS_MAX: Final = 20
 """Findings kept per checker. The rest are only counted."""
 
+_LABELS: Final = {
+    "acknowledged": "acknowledged writes",
+    "answered": "answered (ok or condition not met)",
+    "answered_per_s": "answered per second under faults",
+    "answered_per_s_outside_outages": "answered per second between outages",
+    "catch_ups": "syncs that caught up on several updates",
+    "compared": "comparisons between replicas",
+    "cut_off": "interruptions of watches",
+    "just_after_it": "answers just after a key had to be gone",
+    "just_before_the_end": "answers just before a key could expire",
+    "never_read": "of these never read",
+    "not_judged": "events skipped after an update of unknown outcome",
+    "operations_on_one_key": "most operations on one key",
+    "outage_s": "seconds of outage",
+    "overtaken": "faults without effect during another fault",
+    "overtaken_loads": "loads that raced with a write",
+    "pushes": "changes pushed to devices",
+    "sums": "sums checked",
+    "under_wrong_clocks": "answers while a clock was wrong",
+}
+"""For figures whose name, a stable JSON key, does not explain itself."""
+
+
+def label_of(figure: str) -> str:
+    """The name of a figure in words for people."""
+    return _LABELS.get(figure, figure.replace("_", " "))
+
 
 class Verdict(StrEnum):
     """The result of a checker, or of a run."""
@@ -73,7 +100,7 @@ class CheckResult(NamedTuple):
     def checked(self) -> str:
         """The figures as text, without tables."""
         shown = ((name, value) for name, value in self.figures.items() if not isinstance(value, list))
-        return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in shown)
+        return ", ".join(f"{label_of(name)}: {value}" for name, value in shown)
 
 
 def conclude(

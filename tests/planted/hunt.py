@@ -49,11 +49,11 @@ class Mix(NamedTuple):
 TWO = ("--side-by-side", "2")
 THREE = ("--side-by-side", "3")
 SPARE = ("--nodes", "5")
-DEEP = ("--clients", "6", "--hands", "12")
+DEEP = ("--clients", "6", "--in-flight", "12")
 """Many operations per client: frames contain several, and much is in flight when a fault begins."""
-WIDE = ("--clients", "36", "--hands", "1")
+WIDE = ("--clients", "36", "--in-flight", "1")
 """Many clients: each finds out separately that a shard has moved."""
-MANY = ("--clients", "100", "--hands", "1", "--rate", "150")
+MANY = ("--clients", "100", "--in-flight", "1", "--rate", "150")
 """Clients with few requests: some contact a paused leader first, and wait for its answer."""
 QUICK = ("--interval", "1", "--rest", "0")
 LOG = Mix("append", "kill-isolated,isolate-leader", (*QUICK, *DEEP))

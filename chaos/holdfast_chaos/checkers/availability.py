@@ -50,13 +50,20 @@ OUTAGE_MS: Final = 500.0
 
 
 class Fault(NamedTuple):
-    """A fault that was injected. is_minority: a majority of every group stayed up and connected."""
+    """A fault that was injected.
+
+    Attributes:
+        proofs: how often the nemesis saw that it had an effect.
+        is_minority: a majority of every group stayed up and connected.
+        evidence: the text of the first proof.
+    """
 
     name: str
     begin_ns: int
     healed_ns: int
     proofs: int
     is_minority: bool
+    evidence: str = ""
 
 
 class Demands(NamedTuple):
@@ -84,7 +91,7 @@ class Demands(NamedTuple):
 def faults_of(notes: Iterable[Event], end_ns: int) -> tuple[Fault, ...]:
     """The faults in the notes, in order. One that was never healed lasts until the end."""
     begun: dict[Any, Event] = {}
-    proofs: dict[Any, int] = {}
+    proofs: dict[Any, list[str]] = {}
     found: list[Fault] = []
     for note in notes:
         if note.f != "fault":
@@ -95,16 +102,16 @@ def faults_of(notes: Iterable[Event], end_ns: int) -> tuple[Fault, ...]:
         elif name not in begun:
             raise RecordError(note.line, f"fault {name} has no note of its beginning")
         elif phase == "proof":
-            proofs[name] = proofs.get(name, 0) + 1
+            proofs.setdefault(name, []).append(note.value.get("text", ""))
         elif phase == "healed":
-            found.append(_fault(begun.pop(name), note.time_ns, proofs.get(name, 0)))
-    found += [_fault(note, end_ns, proofs.get(name, 0)) for name, note in begun.items()]
+            found.append(_fault(begun.pop(name), note.time_ns, proofs.get(name, [])))
+    found += [_fault(note, end_ns, proofs.get(name, [])) for name, note in begun.items()]
     return tuple(sorted(found, key=lambda fault: fault.begin_ns))
 
 
-def _fault(begin: Event, healed_ns: int, proofs: int) -> Fault:
-    value = begin.value
-    return Fault(value["name"], begin.time_ns, healed_ns, proofs, bool(value.get("minority")))
+def _fault(begin: Event, healed_ns: int, proofs: Sequence[str]) -> Fault:
+    value, evidence = begin.value, proofs[0] if proofs else ""
+    return Fault(value["name"], begin.time_ns, healed_ns, len(proofs), bool(value.get("minority")), evidence)
 
 
 def check(
@@ -220,6 +227,7 @@ def _figures(
         "recovery_ms": None if recovered is None else recovered / 1e6,
         "quiet_ms": quiet / 1e6,
         "proofs": fault.proofs,
+        "evidence": fault.evidence,
     }
 
 
@@ -261,12 +269,11 @@ def _too_little(
     every: Sequence[Operation], faults: Sequence[Fault], rate: Rate, wanted: Demands
 ) -> Iterator[Finding]:
     if rate.answered < wanted.operations_min:
-        yield Finding(
-            "operations", f"{rate.answered} were answered, at least {wanted.operations_min} are needed"
-        )
+        needed = f"at least {wanted.operations_min} are needed (--operations-min)"
+        yield Finding("operations", f"{rate.answered} were answered, but {needed}")
     if rate.answered_per_s < wanted.rate_min:
-        answered = f"{rate.answered_per_s} were answered per second, at least {wanted.rate_min:g} are needed"
-        yield Finding("operations", f"{answered} ({rate.outage_s} s of outages)")
+        answered = f"{rate.answered_per_s} were answered per second, but --rate-min is {wanted.rate_min:g}"
+        yield Finding("operations", f"{answered}; outages took {rate.outage_s} s")
     if not faults:
         return
     first, last = faults[0].begin_ns, max(fault.healed_ns for fault in faults)

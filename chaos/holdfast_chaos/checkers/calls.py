@@ -23,5 +23,5 @@ def check(operations: Sequence[Operation]) -> CheckResult:
 
 def _finding(operation: Operation) -> Finding:
     invoke, reply = operation.invoke, operation.reply
-    end = f"{reply.type}, {reply.error} at {reply.time_ns / 1e9:.3f} s" if reply else "no reply"
+    end = f"{operation.ending}, {reply.error} at {reply.time_ns / 1e9:.3f} s" if reply else "no reply"
     return Finding("failed call", f"{invoke.f} at {invoke.time_ns / 1e9:.3f} s: {end}", invoke.key or "")

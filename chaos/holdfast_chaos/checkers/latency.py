@@ -22,8 +22,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from holdfast_chaos.history.operation import Operation
-from holdfast_chaos.history.record import Event, Type
+from holdfast_chaos.history.operation import Ending, Operation
+from holdfast_chaos.history.record import Event
 
 NOTED_LATE_MS: Final = 1000.0
 """A new leader is noted within this time: polls come five times a second and take half a second at most."""
@@ -57,8 +57,7 @@ class _Shard(NamedTuple):
 
 def is_answered(operation: Operation) -> bool:
     """Whether the cluster reported a definite outcome: it took effect, or its condition did not hold."""
-    refused = operation.outcome is Type.FAIL and operation.error == "CONDITION_FAILED"
-    return operation.is_ok or refused
+    return operation.ending in (Ending.OK, Ending.CONDITION_NOT_MET)
 
 
 def is_answered_by_leader(operation: Operation) -> bool:

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from holdfast_chaos.history.operation import Operation, text_of
 from holdfast_chaos.history.record import Type
-from holdfast_chaos.verdict import CheckResult, Finding, conclude
+from holdfast_chaos.verdict import CheckResult, Finding, conclude, label_of
 
 LATE_MS: Final = 200.0
 ROUNDING_MS: Final = 1.0
@@ -74,7 +74,7 @@ def check(operations: Iterable[Operation], clocks: Clocks | None = None) -> Chec
             if last := _possibly_last(writes, answer):
                 violations += _judge(answer, last, clocks or Clocks(), figures)
     missing = [
-        Finding("too little", f"{figures[name]} answers {name.replace('_', ' ')}, {CLOSE_MIN} are needed")
+        Finding("too little", f"{figures[name]} {label_of(name)}, but {CLOSE_MIN} are needed")
         for name in ("just_before_the_end", "just_after_it")
         if figures[name] < CLOSE_MIN
     ]

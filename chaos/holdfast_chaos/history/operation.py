@@ -13,6 +13,7 @@ Source: docs/guide/chaos.md#what-is-judged; porcupine's model.go (closed interva
 from __future__ import annotations
 
 from collections.abc import Iterable
+from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from holdfast_chaos.history.record import Event, RecordError, Type
@@ -24,6 +25,24 @@ WRITES: Final = frozenset(
     {"put", "delete", "increment", "touch", "txn", "append", "add", "transfer", "delete_range"}
 )
 """Operations that may have an effect. All others are reads."""
+
+
+class Ending(StrEnum):
+    """How an operation ended, in words for people. The record has `fail` for an unmet condition too."""
+
+    OK = "ok"
+    CONDITION_NOT_MET = "condition not met"
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+
+
+def ending_of(reply: Event | None) -> Ending:
+    """The ending that a reply stands for; None: there was no reply."""
+    if reply is None or reply.type is Type.INFO:
+        return Ending.UNKNOWN
+    if reply.type is Type.OK:
+        return Ending.OK
+    return Ending.CONDITION_NOT_MET if reply.error == "CONDITION_FAILED" else Ending.FAILED
 
 
 class Operation(NamedTuple):
@@ -46,6 +65,11 @@ class Operation(NamedTuple):
     def outcome(self) -> Type:
         """OK, FAIL or INFO (unknown)."""
         return Type.INFO if self.reply is None else self.reply.type
+
+    @property
+    def ending(self) -> Ending:
+        """The outcome as it is shown."""
+        return ending_of(self.reply)
 
     @property
     def f(self) -> str:
@@ -149,11 +173,12 @@ def text_of(operation: Operation) -> str:
         what.append(operation.level)
     answer = "no answer"
     if reply is not None:
-        answer = reply.type.value
+        answer = operation.ending.value
         if reply.value is not None or (operation.is_ok and not operation.is_write):
             answer += f" {_shown(reply.value)}"
         answer += "" if reply.revision is None else f" @{reply.revision}"
-        answer += f" ({reply.error})" if reply.error else ""
+        if reply.error and operation.ending is not Ending.CONDITION_NOT_MET:
+            answer += f" ({reply.error})"
         answer += f" from node {reply.node}" if reply.node else ""
     end = "..." if operation.end_ns == FOREVER else f"{operation.end_ns / 1e6:.3f}"
     where = f"line {invoke.line}: " if invoke.line else ""

@@ -31,6 +31,8 @@ from typing import Any, Final, NamedTuple
 
 FORMAT: Final = 1
 """The version of the format, in `record`. It changes when the meaning of lines changes."""
+LOAD_END: Final = "load-end"
+"""The note between the load and the final reads."""
 
 
 class Type(StrEnum):

@@ -217,7 +217,7 @@ async def _off(node: NodeProcess, *, torn: bool) -> None:
 
 
 async def failpoint(fault: FaultContext) -> None:
-    """A node ends, or stops for a moment, at a failpoint of its disk."""
+    """A node crashes, or stalls for a moment, at a chosen step of a disk operation."""
     node = fault.cluster.nodes[await compaction.pick_ballast_node(fault)]
     point = fault.rng.choice(POINTS)
     if fault.rng.random() < 0.25:

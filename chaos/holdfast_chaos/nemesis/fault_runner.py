@@ -95,6 +95,20 @@ class FaultRunner:
             note("healed")
 
 
+def expected_end_s(plan: Sequence[Planned], rest_s: float) -> float:
+    """When `FaultRunner.run` ends if healing takes no time. The plan itself has no room for the rests."""
+    now_s = 0.0
+    ends_s: list[float] = []
+    for number, fault in enumerate(plan):
+        beside = sum(earlier.end_s > fault.begin_s for earlier in plan[:number])
+        awaited_s = sorted(ends_s)[: number - beside]
+        now_s = max([now_s, fault.begin_s, *awaited_s])
+        if number and not beside:
+            now_s += rest_s
+        ends_s.append(now_s + fault.end_s - fault.begin_s)
+    return max(ends_s, default=0.0)
+
+
 def _kind(problem: Exception) -> str:
     """The kind of a failure, as `checkers/completion.py` names it."""
     if isinstance(problem, ServedDamageError):

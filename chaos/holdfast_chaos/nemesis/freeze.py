@@ -32,7 +32,7 @@ LATER_S: Final = 0.15
 
 
 async def freeze(fault: FaultContext) -> None:
-    """Stops all nodes for a moment after an election, and copies their WALs."""
+    """Pauses all nodes just after an election, and copies their write-ahead logs to check what is on disk."""
     cluster = fault.cluster
     latest: dict[int, tuple[Replica, ...]] = {}
     elected = asyncio.Event()

@@ -24,12 +24,12 @@ PLAN_WITHIN_S: Final = 60.0
 
 
 async def late_orders(fault: FaultContext) -> None:
-    """A command to seal a shard reaches its leader after the next placement leader has cancelled the plan."""
+    """Delays the command that hands over a shard's keys until that split has been cancelled."""
     await _again(fault, _late_order)
 
 
 async def late_votes(fault: FaultContext) -> None:
-    """A vote arrives terms later, when its candidate is one again and its peers cannot hear it."""
+    """Delays a Raft vote until a later election, in which its candidate is cut off from its peers."""
     await _again(fault, _late_vote)
 
 

@@ -253,6 +253,21 @@ GENERATORS: Final[dict[str, Callable[[random.Random, int, int], Generator]]] = {
     "cache": Session,
     "fleet": Session,
 }
+DESCRIPTIONS: Final = {
+    "register": "Gets, puts, deletes and compare-and-sets on single keys.",
+    "append": "Appends to lists, and reads them.",
+    "counter": "Increments counters, and reads them.",
+    "set": "Adds elements to sets, and reads them.",
+    "bank": "Transfers money between accounts in transactions.",
+    "session": "Writes, and reads at the level SESSION.",
+    "watch": "Changes keys while others watch them.",
+    "ttl": "Uses keys with short times to live, and locks.",
+    "txn": "Runs transactions and scans on groups of three keys.",
+    "device": "Mostly reads a few hot keys, in bursts.",
+    "cache": "Caches the rows of a simulated database, and invalidates them.",
+    "fleet": "Updates device documents while devices sync them.",
+}
+"""What the clients of each workload do."""
 
 
 def make_generator(workload: str, rng: random.Random, clients: int, at_once: int) -> Generator:

@@ -15,22 +15,51 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from typing import Any, Final
 
-from holdfast_chaos.history.operation import FOREVER, Operation, notes, pair
-from holdfast_chaos.history.record import Record, Type
+from holdfast_chaos.history.operation import FOREVER, Ending, Operation, notes, pair
+from holdfast_chaos.history.record import Record
 from holdfast_chaos.reporting import drawing
 from holdfast_chaos.reporting.drawing import LEFT, RIGHT, WIDTH, Scale, across
 from holdfast_chaos.reporting.timeline import Timeline, timeline_of
+from holdfast_chaos.reporting.wording import MEANINGS, rule_of, time_spent
 from holdfast_chaos.verdict import CheckResult, Finding, Verdict, overall
 
 DRAWN_MAX: Final = 6
 """Findings with a drawing. All findings are listed."""
 _LINE: Final = re.compile(r"^line (\d+): ")
-_WORDS: Final = {
-    Verdict.VALID: "No promise was broken, and enough happened for the run to count",
-    Verdict.INVALID: "A promise was broken; see the findings below",
-    Verdict.UNKNOWN: "A checker could not finish, so this run is not a pass",
-    Verdict.VOID: "Too little happened to prove anything, so this run is not a pass",
+_ENDINGS: Final = {
+    Ending.OK: "It succeeded.",
+    Ending.CONDITION_NOT_MET: "A normal answer: a conditional write, such as a compare-and-set, found another"
+    " state than it expected, and changed nothing.",
+    Ending.FAILED: "The client got an error, and the operation had no effect.",
+    Ending.UNKNOWN: "An answer was lost, so the write may have taken effect, even if its retry was refused."
+    " The checkers allow for both.",
 }
+_SETTINGS: Final = {
+    "clients": "clients (--clients)",
+    "hands": "operations in flight per client (--in-flight)",
+    "rate": "requests per second (--rate)",
+    "seconds": "planned seconds of load (--time)",
+    "program": "Python arguments that run a node (--program)",
+    "rate_min": "answered operations per second, at least (--rate-min)",
+    "operations_min": "answered operations in all, at least (--operations-min)",
+    "recovery_ms": "ms from healing to the first success, at most (--recovery-ms)",
+    "p99_ms": "p99 latency in ms while a majority is up, at most (--p99-ms)",
+    "no_errors": "a failed call breaks a rule (--no-errors)",
+    "leases": "read leases (--leases)",
+}
+"""The settings that a user chooses. The header's other ones are constants for the checkers."""
+_CHART_KEY: Final = (
+    "Shaded: a fault is active. Each Raft group replicates one shard, or the cluster's metadata;"
+    " the number in its bar is the node that leads it."
+)
+_FAULTS_KEY: Final = (
+    "A fault is healed when it is undone and its nodes are ready again. It counts only if the harness saw its"
+    " effect. 1>2 is the link from node 1 to node 2, and 0 stands for the clients."
+)
+_FINDINGS_KEY: Final = (
+    "A process is a sequence of one client's operations, and a line is that of record.jsonl."
+    " [a, b] is the time from request to reply, and @7 means revision 7."
+)
 _STYLE: Final = """
 :root { --ink:#1c2430; --soft:#66707f; --rule:#d9dee6; --paper:#fff; --panel:#f6f8fa; --ok:#2f7d5b;
   --bad:#b3261e; --doubt:#a86400; --void:#5b6472; --a:#2b6cb0; --b:#c2571a; --c:#6b4fa0; --d:#2a8a8a;
@@ -46,6 +75,7 @@ h1 { font-size:1.5rem; margin:.2em 0; } h2 { font-size:1.1rem; margin:2em 0 .5em
 .void { background:var(--void); }
 .soft { color:var(--soft); } code, pre { font:13px/1.45 ui-monospace, monospace; }
 pre { background:var(--panel); padding:10px 12px; overflow-x:auto; border-radius:6px; }
+pre.command { white-space:pre-wrap; } td.word { white-space:nowrap; }
 .wide { overflow-x:auto; } table { border-collapse:collapse; width:100%; font-size:14px; }
 th, td { text-align:left; padding:4px 10px 4px 0; border-bottom:1px solid var(--rule); vertical-align:top; }
 td.n, th.n { text-align:right; font-variant-numeric:tabular-nums; }
@@ -73,17 +103,18 @@ def page(record: Record, results: Iterable[CheckResult]) -> str:
     facts += f" {timeline.seconds:.0f} s, {len(operations)} operations."
     parts = [
         f"<h1>{escape(header.workload)} on {header.nodes} nodes {_badge(verdict)}</h1>",
-        f'<p>{_WORDS[verdict]}. <span class="soft">{escape(facts)}</span></p>',
+        f'<p>{MEANINGS[verdict]} <span class="soft">{escape(facts)}</span></p>',
         "<h2>Verdicts</h2>",
         _verdicts(results),
         "<h2>Over time</h2>",
         f'<div class="wide">{_over_time(timeline)}</div>',
+        _caption(f"{_CHART_KEY} {time_spent(record)}"),
         *_violations(results, operations),
         *_by_fault(results),
         "<h2>Results of all operations</h2>",
         _answers(operations),
         "<h2>Repeat this run</h2>",
-        f"<pre>{escape(header.command)}</pre>",
+        f'<pre class="command">{escape(header.command)}</pre>',
         "<h2>Settings</h2>",
         _settings(header.settings),
     ]
@@ -99,13 +130,18 @@ def _badge(verdict: Verdict) -> str:
     return f'<span class="verdict {verdict}">{verdict}</span>'
 
 
+def _caption(text: str) -> str:
+    return f'<p class="soft">{escape(text)}</p>'
+
+
 def _verdicts(results: Sequence[CheckResult]) -> str:
     rows = [
         f"<tr><td>{escape(j.checker)}</td><td>{_badge(j.verdict)}</td>"
-        f"<td class='soft'>{escape(j.checked)}</td></tr>"
+        f"<td>{escape(rule_of(j.checker))}<br><span class='soft'>{escape(j.checked)}</span></td></tr>"
         for j in results
     ]
-    return f"<table><tr><th>checker</th><th>verdict</th><th>checked</th></tr>{''.join(rows)}</table>"
+    heads = "<tr><th>checker</th><th>verdict</th><th>rule, and what was checked</th></tr>"
+    return f"<table>{heads}{''.join(rows)}</table>"
 
 
 # ---- over time ----
@@ -149,17 +185,18 @@ def _over_time(timeline: Timeline) -> str:
 
 
 def _rates(timeline: Timeline, x: Scale, top: float) -> Iterator[str]:
-    most = max((b.ok for b in timeline.bins), default=1.0) or 1.0
+    most = max((max(b.answered, b.failed_or_unknown) for b in timeline.bins), default=1.0) or 1.0
     y = Scale(0.0, most, top + 130, top + 10)
     yield drawing.text(0, top + 4, "operations/s", "soft")
     for at in drawing.ticks(most):
         yield drawing.line(LEFT, y(at), WIDTH - RIGHT, y(at))
         yield drawing.text(LEFT - 6, y(at) + 4, f"{at:g}", "soft", "end")
     middle = timeline.bin_s / 2
-    yield drawing.area([(x(b.begin_s + middle), y(b.ok)) for b in timeline.bins], y(0), "ok")
-    fails = [(x(b.begin_s + middle), y(min(most, b.fail + b.info))) for b in timeline.bins]
+    yield drawing.area([(x(b.begin_s + middle), y(b.answered)) for b in timeline.bins], y(0), "ok")
+    fails = [(x(b.begin_s + middle), y(b.failed_or_unknown)) for b in timeline.bins]
     yield drawing.path(fails, "fails")
-    yield drawing.text(WIDTH - RIGHT, top + 4, "area: succeeded; line: failed or unknown", "soft", "end")
+    key = "area: answered (ok or condition not met); line: failed or unknown"
+    yield drawing.text(WIDTH - RIGHT, top + 4, key, "soft", "end")
 
 
 def _latencies(timeline: Timeline, x: Scale, top: float) -> Iterator[str]:
@@ -185,7 +222,7 @@ def _bars(timeline: Timeline, x: Scale, name: str, y: float) -> Iterator[str]:
     own = [fault for fault in timeline.faults if fault.name == name]
     for fault in own:
         begin, end = fault.begin_ns / 1e9, fault.healed_ns / 1e9
-        tip = f"{name}, {begin:.2f} to {end:.2f} s, {fault.proofs} proofs"
+        tip = f"{name}, {begin:.2f} to {end:.2f} s"
         yield drawing.box(x(begin), y, x(end) - x(begin), 11, "bar", tip)
     yield drawing.text(x(own[-1].healed_ns / 1e9) + 5, y + 10, name)
 
@@ -198,6 +235,8 @@ def _violations(results: Sequence[CheckResult], operations: Sequence[Operation])
     if not found:
         return
     yield "<h2>Findings</h2>"
+    if any(finding.story for _, finding in found):
+        yield _caption(_FINDINGS_KEY)
     by_line = {operation.invoke.line: operation for operation in operations}
     for at, (result, finding) in enumerate(found):
         where = escape(f"{finding.key}: {finding.message}" if finding.key else finding.message)
@@ -248,7 +287,7 @@ def _drawn(shown: Sequence[Operation]) -> str:
 def _short(operation: Operation) -> str:
     """A short description of an operation."""
     given = "" if operation.argument is None else f" {operation.argument}"
-    answer = "?" if operation.outcome is Type.INFO else operation.outcome.value
+    answer = operation.ending.value
     if operation.is_ok and not operation.is_write:
         answer = "nothing" if operation.result is None else str(operation.result)
     at = "" if operation.revision is None else f" @{operation.revision}"
@@ -262,33 +301,48 @@ def _by_fault(results: Sequence[CheckResult]) -> Iterator[str]:
     rows: list[dict[str, Any]] = [row for j in results for row in j.figures.get("by_fault", ())]
     if not rows:
         return
-    names = ("began_ms", "lasted_ms", "without_write_ms", "recovery_ms", "operations", "p99_ms", "proofs")
+    names = ("began_ms", "lasted_ms", "without_write_ms", "recovery_ms", "operations", "p99_ms")
     titles = "start, s|duration, s|longest time without a write, ms|first write after healing, ms|operations"
-    titles += "|p99 outside of elections, ms|proofs"
+    titles += "|p99 outside of elections, ms"
     heads = "".join(f'<th class="n">{head}</th>' for head in titles.split("|"))
-    yield f'<h2>What each fault cost</h2>\n<div class="wide"><table><tr><th>fault</th>{heads}</tr>'
+    heads = f"<th>fault</th>{heads}<th>observed effect</th>"
+    yield f'<h2>What each fault cost</h2>\n<div class="wide"><table><tr>{heads}</tr>'
     for row in rows:
         values = [row[name] for name in names]
         cells = [f'<td class="n">{value / 1000:.1f}</td>' for value in values[:2]]
         cells += [f'<td class="n">{"none" if value is None else f"{value:.0f}"}</td>' for value in values[2:]]
-        yield f"<tr><td>{escape(str(row['name']))}</td>{''.join(cells)}</tr>"
+        cells.append(f"<td>{escape(row['evidence']) if row['proofs'] else 'none'}</td>")
+        yield f"<tr><td class='word'>{escape(str(row['name']))}</td>{''.join(cells)}</tr>"
     yield "</table></div>"
+    yield _caption(_FAULTS_KEY)
 
 
 def _answers(operations: Sequence[Operation]) -> str:
-    """Counts operations by kind and outcome."""
-    ends = Counter((o.f, o.outcome.value, o.error or "") for o in operations)
+    """Counts operations by kind and ending, and explains the endings that occur."""
+    ends = Counter(
+        (o.f, o.ending, "" if o.ending is Ending.CONDITION_NOT_MET else o.error or "") for o in operations
+    )
     rows = "".join(
         f'<tr>{"".join(f"<td>{escape(word)}</td>" for word in words)}<td class="n">{count}</td></tr>'
         for words, count in sorted(ends.items())
     )
-    heads = "<tr><th>operation</th><th>outcome</th><th>reason</th><th class='n'>count</th></tr>"
-    return f"<table>{heads}{rows}</table>"
+    heads = "<tr><th>operation</th><th>outcome</th><th>last error</th><th class='n'>count</th></tr>"
+    seen = {ending for _, ending, _ in ends}
+    key = "<br>".join(f"<b>{ending}</b>: {escape(_ENDINGS[ending])}" for ending in Ending if ending in seen)
+    return f'<table>{heads}{rows}</table>\n<p class="soft">{key}</p>'
 
 
 def _settings(settings: Mapping[str, Any]) -> str:
+    values = {**settings, **settings.get("demands", {})}
     rows = "".join(
-        f"<tr><td>{escape(name)}</td><td><code>{escape(str(value))}</code></td></tr>"
-        for name, value in settings.items()
+        f"<tr><td>{escape(label)}</td><td><code>{escape(_setting_text(values[name]))}</code></td></tr>"
+        for name, label in _SETTINGS.items()
+        if name in values
     )
     return f"<table>{rows}</table>"
+
+
+def _setting_text(value: Any) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return "not checked" if value is None else str(value).removesuffix(".0")

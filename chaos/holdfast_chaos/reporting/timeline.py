@@ -11,20 +11,23 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from holdfast_chaos.checkers.availability import Fault, faults_of
+from holdfast_chaos.checkers.latency import is_answered
 from holdfast_chaos.history.operation import Operation
-from holdfast_chaos.history.record import Event, Type
+from holdfast_chaos.history.record import Event
 
 BINS_MAX: Final = 300
 BIN_S_MIN: Final = 0.25
 
 
 class Bin(NamedTuple):
-    """A time interval. Rates are operations per second; p50, p99 in ms, None: nothing succeeded."""
+    """A time interval. Rates are operations per second; p50, p99 in ms, None: nothing succeeded.
+
+    An operation is answered if it succeeded or its condition was not met.
+    """
 
     begin_s: float
-    ok: float
-    fail: float
-    info: float
+    answered: float
+    failed_or_unknown: float
     p50: float | None
     p99: float | None
 
@@ -69,9 +72,10 @@ def _bins(operations: Iterable[Operation], seconds: float, bin_s: float) -> Iter
         if operation.reply is not None:
             ended[int(operation.reply.time_ns / 1e9 / bin_s)].append(operation)
     for at, own in enumerate(ended):
-        ok, fail, info = (sum(o.outcome is k for o in own) / bin_s for k in (Type.OK, Type.FAIL, Type.INFO))
+        answered = sum(is_answered(o) for o in own)
+        others = len(own) - answered
         took = sorted((o.end_ns - o.start_ns) / 1e6 for o in own if o.is_ok)
-        yield Bin(at * bin_s, ok, fail, info, quantile(took, 0.5), quantile(took, 0.99))
+        yield Bin(at * bin_s, answered / bin_s, others / bin_s, quantile(took, 0.5), quantile(took, 0.99))
 
 
 def quantile(ordered: Sequence[float], share: float) -> float | None:

@@ -1,6 +1,6 @@
 """Writes the record during a run, with one clock.
 
-It also counts events by type, to report progress.
+It also counts how operations end, to report progress.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from typing import Any
 
 from holdfast._shared import system
 
+from holdfast_chaos.history.operation import Ending, ending_of
 from holdfast_chaos.history.record import Event, Type
 from holdfast_chaos.history.record_file import RecordFile
 
@@ -23,7 +24,7 @@ class Recorder:
     def __init__(self, file: RecordFile) -> None:
         self._file = file
         self._begun = system.monotonic()
-        self.counts: Counter[Type] = Counter()
+        self.counts: Counter[Ending] = Counter()
 
     def now_ns(self) -> int:
         """Nanoseconds since the start of the record."""
@@ -38,7 +39,8 @@ class Recorder:
         """Writes an event with the current time. An invoke is flushed when this returns."""
         event = Event(process, type_, f, self.now_ns(), **facts)
         self._file.append(event)
-        self.counts[type_] += 1
+        if type_ not in (Type.INVOKE, Type.NOTE):
+            self.counts[ending_of(event)] += 1
         return event
 
     def note(self, f: str, value: Any = None, **facts: Any) -> None:

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from holdfast_chaos.cli import command_of, nemeses_named, root
 from holdfast_chaos.history.record import Record
 from holdfast_chaos.history.record_file import RecordFile
-from holdfast_chaos.runner import RunOptions
+from holdfast_chaos.runner import RunOptions, header_of
 
 from tests.unit.holdfast_chaos.records import Script
 
@@ -234,3 +234,76 @@ def test_options_that_do_not_fit_are_refused(tmp_path, monkeypatch, words, remed
 
     assert told.exit_code == 2
     assert remedy in told.output
+
+
+def started(folder: Path, words: str) -> Result:
+    """The output of a run until its nodes fail to start."""
+    arguments = ["run", "--program", "no_such_module", "--nodes", "1", "--out", str(folder / "new")]
+    return CliRunner().invoke(root, [*arguments, *words.split()])
+
+
+@pytest.fixture
+def planned(monkeypatch) -> list[RunOptions]:
+    """Collects the options of runs instead of starting them."""
+    runs: list[RunOptions] = []
+    monkeypatch.setattr("holdfast_chaos.cli._one_run", lambda options, _: runs.append(options) or 0)
+    return runs
+
+
+@pytest.mark.parametrize(
+    ("words", "limits"),
+    [
+        ("", (100, 6000, 2000)),
+        ("--rate 6000", (100, 6000, 2000)),
+        ("--rate 60 --time 20", (10, 200, 2000)),
+        ("--rate 10 --time 20", (1.7, 100, 6000)),
+        ("--rate 10 --time 20 --rate-min 0 --recovery-ms 700", (0, 0, 700)),
+        ("--rate 2 --time 20 --operations-min 30", (0.3, 30, 30000)),
+    ],
+)
+def test_default_limits_follow_the_rate(tmp_path, planned, words, limits):
+    """But they never demand fewer than 100 operations."""
+    assert started(tmp_path, words).exit_code == 0
+    demands = header_of(planned[0], ()).settings["demands"]
+    assert (demands["rate_min"], demands["operations_min"], demands["recovery_ms"]) == limits
+
+
+def test_each_run_of_a_scenario_has_limits_for_its_own_rate(tmp_path, planned):
+    told = started(tmp_path, "--scenario all --time 600 --rate 60")
+
+    assert {(options.rate, options.rate_min) for options in planned} == {(60, 10), (36, 6), (15, 2.5)}
+    assert told.stderr.startswith("8 runs, each on a new cluster")
+
+
+def test_a_run_that_is_too_small_to_count_is_refused(tmp_path, planned):
+    told = started(tmp_path, "--rate 2 --time 20")
+
+    assert (told.exit_code, planned) == (2, [])
+    assert "needs 100 answers to count: raise --rate or --time" in told.output
+
+
+def test_a_minimum_above_the_rate_gets_a_warning(tmp_path, planned):
+    """The commands in the reports of earlier releases have one."""
+    assert "expect a void run" in started(tmp_path, "--rate 60 --rate-min 100").stderr
+    assert planned
+
+
+@pytest.mark.parametrize("flag", ["--in-flight", "--hands"])
+def test_hands_is_a_hidden_alias_of_in_flight(tmp_path, planned, flag):
+    started(tmp_path, f"{flag} 7")
+
+    assert "--in-flight 7" in command_of(planned[0])
+    assert "hands" not in command_of(planned[0]) + started(tmp_path, "--help").output
+
+
+def test_a_run_says_beforehand_that_it_will_exceed_its_time(tmp_path):
+    told = started(tmp_path, "--nemesis kill-one --time 20 --rest 10 --seed 1")
+
+    assert "The load exceeds --time 20 because" in " ".join(told.stderr.split())
+
+
+def test_a_finding_shows_an_unmet_condition_as_such(tmp_path):
+    script = good().refused("put", "b", at=(4, 5), expect=1, error="CONDITION_FAILED", revision=2)
+    told = run(saved(tmp_path, script.record(**DEMANDS)))
+
+    assert "put k b if at 1 -> condition not met @2" in told.output

@@ -20,7 +20,7 @@ def good() -> Script:
 def test_every_workload_has_checkers():
     """Everything that can be generated can be checked."""
     assert set(WORKLOADS) == set(GENERATORS)
-    assert {name for names in WORKLOADS.values() for name in names} <= set(record_check._CHECKERS)
+    assert {name for names in WORKLOADS.values() for name in names} <= set(record_check.CHECKERS)
 
 
 def test_a_good_record_is_valid():

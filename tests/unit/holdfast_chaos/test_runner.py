@@ -10,7 +10,15 @@ from holdfast_chaos.history.record_file import RecordFile
 from holdfast_chaos.nemesis.registry import NEMESES
 from holdfast_chaos.plan.keyspace import PREFIXES, splits
 from holdfast_chaos.plan.workload_generators import GENERATORS
-from holdfast_chaos.runner import CONTROLLED_NODE, RunOptions, check_run, header_of, plan_of, program_of
+from holdfast_chaos.runner import (
+    CONTROLLED_NODE,
+    RunOptions,
+    check_run,
+    expected_load_s,
+    header_of,
+    plan_of,
+    program_of,
+)
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script
@@ -102,3 +110,13 @@ def test_data_is_kept_only_as_evidence(tmp_path: Path) -> None:
 
     assert (tmp_path / "void" / "nodes").exists()
     assert not (tmp_path / "valid" / "nodes").exists()
+
+
+def test_the_expected_load_includes_the_rests_between_faults():
+    options = RunOptions(nemeses=("kill-one",), seconds=20.0, interval=0.5, rest=10.0)
+    plan = plan_of(options)
+    faults_s = sum(fault.end_s - fault.begin_s for fault in plan)
+
+    assert round(expected_load_s(options)) == round(plan[0].begin_s + faults_s + 10 * (len(plan) - 1) + 3)
+    assert expected_load_s(options._replace(rest=0.0)) == 20.0
+    assert expected_load_s(options._replace(nemeses=())) == 20.0

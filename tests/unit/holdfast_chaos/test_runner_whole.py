@@ -13,6 +13,7 @@ from holdfast_chaos import runner
 from holdfast_chaos.cluster.admin import Replica
 from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.nemesis.fault_context import FaultContext
+from holdfast_chaos.reporting.wording import time_spent
 from holdfast_chaos.verdict import Verdict
 from holdfast_chaos.workloads import client_pool
 
@@ -133,6 +134,7 @@ def test_a_run_goes_from_an_empty_folder_to_a_verdict(tmp_path: Path, fakes: Non
     assert outcome.record.header.nemeses == ("kill-one",)
     assert (tmp_path / "run" / "node-2.log").read_text() == "node.ready\n"
     assert said[0].startswith("3 nodes are ready")
+    assert time_spent(outcome.record).startswith("The load ran for ")
 
 
 def test_an_existing_folder_is_not_changed(tmp_path: Path, fakes: None) -> None:

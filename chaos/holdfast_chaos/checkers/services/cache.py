@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from holdfast_chaos.history.record import Event
-from holdfast_chaos.verdict import CheckResult, Finding, conclude
+from holdfast_chaos.verdict import CheckResult, Finding, conclude, label_of
 
 WRITE, READ, OVERTAKEN = "cache-write", "cache-read", "cache-overtaken"
 _ANYBODY: Final = -1
@@ -52,7 +52,7 @@ def check(notes: Iterable[Event]) -> CheckResult:
                     violations.append(Finding(rule, message, note.key or ""))
                     break
     missing = [
-        Finding("too little", f"no {name}")
+        Finding("too little", f"no {label_of(name)}")
         for name in ("reads_from_memory", "overtaken_loads")
         if not figures[name]
     ]

@@ -27,7 +27,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from holdfast_chaos.history.record import Event
-from holdfast_chaos.verdict import CheckResult, Finding, conclude
+from holdfast_chaos.verdict import CheckResult, Finding, conclude, label_of
 
 UPDATE, CHANGES, IDLE, READ = "fleet-update", "fleet-changes", "fleet-idle", "fleet-read"
 STALL_S: Final = 45
@@ -69,7 +69,7 @@ def check(notes: Iterable[Event]) -> CheckResult:
         for rule, text in _Device(own, figures).faults()
     ]
     missing = [
-        Finding("too little", f"no {name}")
+        Finding("too little", f"no {label_of(name)}")
         for name in ("catch_ups", "deletions", "pushes")
         if not figures[name]
     ]

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from holdfast_chaos.checkers.ttl import Clocks
 from holdfast_chaos.history.record import Event
-from holdfast_chaos.verdict import CheckResult, Finding, conclude
+from holdfast_chaos.verdict import CheckResult, Finding, conclude, label_of
 
 HELD: Final = "lock-held"
 TTL_MS: Final = 1000
@@ -43,7 +43,7 @@ def check(notes: Iterable[Event], clocks: Clocks | None = None) -> CheckResult:
             elif overlap_ms < 0 and hold["token"] <= before["token"]:
                 violations.append(Finding("token", "the later holder has no greater token", key, story))
             before = max(before, hold, key=lambda each: each["until_ns"])
-    missing = [Finding("too little", f"no {name.replace('_', ' ')}") for name in figures if not figures[name]]
+    missing = [Finding("too little", f"no {label_of(name)}") for name in figures if not figures[name]]
     return conclude("locks", violations=violations, missing=missing, figures=dict(figures))
 
 

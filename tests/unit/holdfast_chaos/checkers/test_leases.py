@@ -16,6 +16,6 @@ def test_a_run_with_leases_is_void_unless_one_has_served_a_read():
         return [(each.verdict, each.checked) for each in results if each.checker == "leases"]
 
     assert found() == []
-    assert found(leases=True) == [("void", "linearizable reads 1, served by a lease 0")]
+    assert found(leases=True) == [("void", "linearizable reads: 1, served by a lease: 0")]
     script.get(None, at=(2, 3), served="LINEARIZABLE", by_lease=True)
-    assert found(leases=True) == [("valid", "linearizable reads 2, served by a lease 1")]
+    assert found(leases=True) == [("valid", "linearizable reads: 2, served by a lease: 1")]

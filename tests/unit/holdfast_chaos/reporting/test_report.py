@@ -8,8 +8,10 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 import pytest
+from holdfast_chaos.history.record import Type
 from holdfast_chaos.record_check import check_record
 from holdfast_chaos.reporting.report import page
+from holdfast_chaos.runner import RunOptions, header_of
 
 from tests.unit.holdfast_chaos.records import Script
 
@@ -80,7 +82,7 @@ def test_a_valid_page_shows_faults_and_leaders():
     text = drawn(faulty().get("b2", at=(9, 10), revision=3))
 
     assert "Findings" not in text
-    assert "kill-one, 0.00 to 0.01 s, 1 proofs" in text
+    assert "kill-one, 0.00 to 0.01 s" in text
     assert "node 2 led group 7 in term 1" in text
     assert "What each fault cost" in text
 
@@ -104,9 +106,44 @@ def test_outcomes_are_counted_by_reason():
     """So an unexpected reason is visible."""
     text = drawn(faulty().refused("put", "z", at=(20, 21), error="KeyError"))
 
-    assert "<td>put</td><td>fail</td><td>KeyError</td>" in text
+    assert "<td>put</td><td>failed</td><td>KeyError</td>" in text
 
 
 def test_an_empty_record_has_a_page():
     """Its verdict is void."""
     assert 'class="verdict void"' in drawn(Script())
+
+
+def test_an_unmet_condition_is_no_failure_unless_its_outcome_is_unknown():
+    script = faulty().refused("put", "y", at=(20, 21), expect="absent", error="CONDITION_FAILED")
+    script.op("put", "z", at=(22, 23), told=Type.INFO, expect="absent", error="CONDITION_FAILED")
+    text = drawn(script)
+
+    assert "<td>put</td><td>condition not met</td><td></td>" in text
+    assert "<td>put</td><td>unknown</td><td>CONDITION_FAILED</td>" in text
+    assert "<td>fail" not in text
+
+
+def test_the_page_has_plain_words_for_the_keys_of_record_and_verdict():
+    text = drawn(faulty(), settings=header_of(RunOptions(), ()).settings)
+
+    assert not re.findall(r"hands|proofs|overtaken|has_end|demands|rate_min", text)
+    assert "operations in flight per client (--in-flight)</td><td><code>3<" in text
+    assert "Each key behaves as if it had a single copy." in text
+
+
+def test_a_fault_is_shown_with_its_observed_effect():
+    script = Script().put("a", at=(0, 1), revision=1)
+    for at, phase in ((4, "begin"), (5, "proof"), (8, "healed")):
+        script.note("fault", {"id": 1, "name": "kill-one", "phase": phase, "text": "cut 1>2"}, at=at)
+
+    assert "<td>cut 1&gt;2</td>" in drawn(script)
+
+
+@pytest.mark.parametrize(("asked_s", "said"), [(20, "25 s, longer than --time 20, because"), (25, "25 s.")])
+def test_a_load_that_exceeds_its_time_is_explained(asked_s, said):
+    script = faulty().note("load-end", at=25_000).note("end", at=27_000)
+    text = drawn(script, settings={"seconds": asked_s})
+
+    assert f"The load ran for {said}" in text
+    assert "Final reads and health checks took 2 s." in text

@@ -13,9 +13,9 @@ def test_operations_count_when_they_end():
     script.refused("put", "c", at=(300, 600))
     bins = timeline_of(script.operations, ()).bins
 
-    assert (bins[0].ok, bins[0].p50, bins[0].p99) == (8.0, 150.0, 150.0)
-    assert (bins[1].ok, bins[1].p50) == (0.0, None)
-    assert bins[2].fail == 4.0
+    assert (bins[0].answered, bins[0].p50, bins[0].p99) == (8.0, 150.0, 150.0)
+    assert (bins[1].answered, bins[1].p50) == (0.0, None)
+    assert bins[2].failed_or_unknown == 4.0
 
 
 def test_a_long_run_has_a_limited_number_of_intervals():
@@ -44,3 +44,10 @@ def test_quantiles_are_measured_values():
     assert quantile([1, 2, 3, 4], 0.5) == 3
     assert quantile([1.0], 0.99) == 1.0
     assert quantile([], 0.5) is None
+
+
+def test_an_unmet_condition_is_not_drawn_as_a_failure():
+    script = Script().refused("put", "a", at=(0, 100), error="CONDITION_FAILED")
+    (only,) = timeline_of(script.operations, ()).bins
+
+    assert (only.answered, only.failed_or_unknown) == (4.0, 0.0)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from holdfast.errors import Reason
 from holdfast.types import Outcome
-from holdfast_chaos.history.operation import pair
+from holdfast_chaos.history.operation import Ending, pair
 from holdfast_chaos.history.record import Type
 from holdfast_chaos.plan.workload_generators import GENERATORS
 from holdfast_chaos.record_check import check_record
@@ -90,7 +90,7 @@ def test_a_blocked_part_blocks_only_its_hands(tmp_path: Path) -> None:
         return await answer(key, **how)
 
     def is_over() -> bool:
-        if desk.recorder.counts[Type.OK] >= 200:
+        if desk.recorder.counts[Ending.OK] >= 200:
             stuck.set()
         return stuck.is_set()
 

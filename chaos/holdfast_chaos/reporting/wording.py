@@ -1,0 +1,38 @@
+"""What terminal and report both say about a run: the meaning of its verdict, and where its time went."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast_chaos.history.operation import notes
+from holdfast_chaos.history.record import LOAD_END, Record
+from holdfast_chaos.record_check import CHECKERS
+from holdfast_chaos.verdict import Verdict
+
+MEANINGS: Final = {
+    Verdict.VALID: "No rule was broken, and enough happened for the run to count.",
+    Verdict.INVALID: "A rule was broken; the findings show where.",
+    Verdict.UNKNOWN: "A checker could not finish, so this run is not a pass.",
+    Verdict.VOID: "Too little happened to prove anything, so this run is not a pass.",
+}
+WHY_LONGER: Final = (
+    "every planned fault runs: each waits until the previous one is healed and --rest has passed,"
+    " and a few seconds without faults follow the last"
+)
+
+
+def rule_of(checker: str) -> str:
+    """What the checker demands; empty for the result of a workload that has no checkers."""
+    return CHECKERS[checker].rule if checker in CHECKERS else ""
+
+
+def time_spent(record: Record) -> str:
+    """How long load and final reads took, and why that exceeds `--time`; empty if the record does not say."""
+    load_s = next((note.time_ns / 1e9 for note in notes(record.events) if note.f == LOAD_END), None)
+    if load_s is None:
+        return ""
+    asked_s = record.header.settings.get("seconds", load_s)
+    load = f"The load ran for {load_s:.0f} s"
+    if load_s >= asked_s + 1:
+        load += f", longer than --time {asked_s:g}, because {WHY_LONGER}"
+    return f"{load}. Final reads and health checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."
