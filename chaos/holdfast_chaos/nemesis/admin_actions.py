@@ -66,12 +66,12 @@ async def reshape(fault: FaultContext) -> None:
 
 
 async def take_back(fault: FaultContext) -> None:
-    """Starts the same plans, and cancels each at a random moment."""
+    """Starts splits, merges and moves, and cancels each at a random moment."""
     await _again(fault, _propose_reshape, share=1.0, proof="cancelled")
 
 
 async def move_placement(fault: FaultContext) -> None:
-    """Moves the placement group to a free node, again and again."""
+    """Moves the group that holds the cluster's metadata to a free node, again and again."""
 
     async def propose() -> tuple[str, int]:
         return _as_proposal(await move(fault, await fault.cluster.admin.placement_group()))

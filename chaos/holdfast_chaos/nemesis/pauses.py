@@ -30,15 +30,15 @@ async def _is_stopped(node: NodeProcess) -> bool:
 
 
 async def pause_leader(fault: FaultContext) -> None:
-    """Stops the node that leads most groups."""
+    """Pauses the node that leads most groups (SIGSTOP)."""
     await pause_until_end(fault, [await fault.leader()])
 
 
 async def pause_follower(fault: FaultContext) -> None:
-    """Stops a node that does not lead most groups."""
+    """Pauses a node that does not lead most groups (SIGSTOP)."""
     await pause_until_end(fault, [await fault.follower()])
 
 
 async def pause_all_but_one(fault: FaultContext) -> None:
-    """Stops all nodes but one."""
+    """Pauses all nodes but one (SIGSTOP)."""
     await pause_until_end(fault, fault.pick_healthy(len(fault.healthy()) - 1))
