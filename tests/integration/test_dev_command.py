@@ -29,7 +29,7 @@ try:
     print("waiting", flush=True)
     signal.pause()
 except KeyboardInterrupt:
-    print("counted", cache.increment("teardowns"), flush=True)
+    print("counted", cache.increment("teardowns").value, flush=True)
     sys.exit(9)
 """
 # Counts until a kill, a pause and a split are over, which are the first faults of its seed.
@@ -40,7 +40,7 @@ with holdfast.admin.connect_blocking(timeout_s=60) as admin:
     while len(admin.list_shards()) == 1:
         for _ in range(100):
             count += 1
-            assert cache.increment("visits") == count
+            assert cache.increment("visits").value == count
 """
 RETRIES_BLINDLY = """
 import itertools, os, grpc
@@ -113,7 +113,7 @@ def runs(tmp_path):
 
 
 def test_two_runs_at_once_have_their_own_clusters_and_statuses(runs):
-    code = CONNECT + "print(cache.increment('runs'), flush=True); sys.exit(int(input()))"
+    code = CONNECT + "print(cache.increment('runs').value, flush=True); sys.exit(int(input()))"
     with runs.start(*ONE_NODE, *python(code)) as first, runs.start(*ONE_NODE, *python(code)) as second:
         assert [first.stdout.readline(), second.stdout.readline()] == ["1\n", "1\n"]
         first.stdin.write("0\n")
@@ -183,7 +183,10 @@ def test_variables_of_another_cluster_reach_neither_nodes_nor_command(runs, tmp_
         "HOLDFAST_ENDPOINTS": "127.0.0.1:1",
     }
     runs.environment |= other | {"HOLDFAST_DATA_DIR": str(tmp_path / "other")}
-    code = CONNECT + "print(cache.increment('n'), os.getenv('HOLDFAST_CONTEXT'), os.getenv('HOLDFAST_TOKEN'))"
+    code = (
+        CONNECT
+        + "print(cache.increment('n').value, os.getenv('HOLDFAST_CONTEXT'), os.getenv('HOLDFAST_TOKEN'))"
+    )
 
     end = runs.run(*ONE_NODE, *python(code))
 
@@ -195,7 +198,13 @@ def test_a_secure_cluster_on_macos_syncs_fully_and_keeps_its_data(runs, tmp_path
     """The second run needs a new token from the node's socket, whose path is too long for macOS."""
     runs.environment |= imitation("darwin", tmp_path)
     data = tmp_path / ("deep" * 25)
-    words = (*ONE_NODE, "--secure", "--data", str(data), *python(CONNECT + "print(cache.increment('runs'))"))
+    words = (
+        *ONE_NODE,
+        "--secure",
+        "--data",
+        str(data),
+        *python(CONNECT + "print(cache.increment('runs').value)"),
+    )
 
     ends = [runs.run(*words), runs.run(*words)]
 
