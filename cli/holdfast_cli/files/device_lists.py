@@ -25,6 +25,14 @@ _LISTS: Final = ("devices", "things", "items")
 """Where `rollout status`, AWS and Ditto put the devices in their JSON."""
 # JSON, a quoted cell, a stray space, or the heading of a table for people.
 _NO_NAME: Final = re.compile(r"""[{\[" ].*|.* |DEVICE  .*""")
+_SEPARATOR: Final = re.compile(r"[,;\t|]|  ")
+_OTHER_TITLE: Final = re.compile(
+    "devices?|things?"
+    "|(dev|device|thing|client|host)?(ids?|names?|serial(number|no)?s?|eui|macaddress|imei|uuid)"
+)
+"""Matches the `plain` form of usual titles. They are a reason to refuse a list, never to choose a column."""
+_REMARK: Final = re.compile(r"# |```|\(\d+ rows?\)\Z")
+_ADD_HEADING: Final = "If each line is a name, put a line `device` above them"
 
 Numbered = Iterator[tuple[int, str]]
 """Names, each with its line."""
@@ -79,6 +87,7 @@ def _column(titles: Sequence[str]) -> int | None:
 
 
 def _of_lines(lines: TextLines) -> Numbered:
+    above: set[str] | None = None  # the separators in the previous name
     for line in lines:
         if _NO_NAME.fullmatch(name := line.rstrip("\r\n")):
             raise FileError(
@@ -86,8 +95,31 @@ def _of_lines(lines: TextLines) -> Numbered:
                 " spaces around them, CSV with a column `device`, or the output of a command with -o json."
                 " If it is a name, give it with --device"
             )
-        if name:
-            yield lines.line, name
+        if not name:
+            continue
+        _refuse_remark(lines.line, name)
+        # A name may contain a separator. A table has one in its first line, or in successive lines.
+        separators = set(_SEPARATOR.findall(name))
+        if separators and (above is None or separators & above):
+            raise FileError(
+                f"line {lines.line}: {name[:80]!r} looks like a row of a table, but no column is called"
+                f" `device`: give the column of names that title. {_ADD_HEADING}"
+            )
+        if _OTHER_TITLE.fullmatch(plain(name)):
+            raise FileError(
+                f"line {lines.line}: {name[:80]!r} looks like a heading: remove it and what is above it."
+                f" {_ADD_HEADING}"
+            )
+        above = separators
+        yield lines.line, name
+
+
+def _refuse_remark(line: int, cell: str) -> None:
+    if _REMARK.match(cell) or tables.TOTAL.match(cell):
+        raise FileError(
+            f"line {line}: {cell[:80]!r} is a comment or a row of totals, not a device: remove the line."
+            " If it is a name, give the list as a JSON array"
+        )
 
 
 def _of_table(lines: TextLines, dialect: tables.Dialect, header_line: int) -> Numbered:
@@ -105,6 +137,9 @@ def _of_table(lines: TextLines, dialect: tables.Dialect, header_line: int) -> Nu
                 raise FileError(f"line {line} has {len(row)} cells, but the heading has {len(titles)}")
             if not row[column]:
                 raise FileError(f"line {line} has nothing in the column {titles[column]!r}")
+            _refuse_remark(line, row[column])
+            if row[column].isdecimal():  # it may be the count in a row of totals
+                _refuse_remark(line, row[0])
             yield line, _unquoted(row[column])
 
 

@@ -38,7 +38,8 @@ SEPARATOR_NAMES: Final = {",": "comma", ";": "semicolon", "\t": "tab", "|": "pip
 # Below the column names of a table for people.
 _RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
 
-TOTALS: Final = {b"total", b"totals", b"grand total", b"subtotal", b"sum", b"summe", b"gesamt"}
+TOTAL: Final = re.compile(r"(totals?|grand total|subtotal|sum|summe|gesamt) ?:?( \(?\d.*)?\Z", re.IGNORECASE)
+"""The label of a row of totals, such as `Total` or `Total: 17`."""
 SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
 _REMARKABLE: Final = BLANKS + "#=\\"
 ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
@@ -244,7 +245,7 @@ def _row(line: int, row: list[str], table: Table, remark: Remark) -> Row:
     columns = table.columns
     key = _key(line, row, columns, remark)
     value = _value(line, row, columns, remark)
-    if not value and key.lower() in TOTALS:
+    if not value and TOTAL.match(key.decode(errors="replace")):
         raise RowError("a row of totals, not a key", repr(row[0])[:80])
     check_sizes(key, value)
     ttl_ms = _ttl_of(cell) if columns.ttl is not None and (cell := row[columns.ttl]) else None

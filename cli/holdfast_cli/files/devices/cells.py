@@ -14,7 +14,7 @@ from holdfast.errors import HoldfastError
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BLANKS
-from holdfast_cli.files.tables import ROUNDED, TOTALS
+from holdfast_cli.files.tables import ROUNDED, TOTAL
 
 _TRUE: Final = (
     "true True TRUE WAHR VRAI VERDADERO VERO WAAR VERDADEIRO SANT SAND SANN TOSI PRAWDA PRAVDA IGAZ ИСТИНА"
@@ -142,5 +142,5 @@ def _json(cell: str) -> Any:
 def cell_of(value: Any) -> str:
     """What `value_of` and `text_of` read as this value. A spreadsheet never takes it for a formula."""
     is_word = type(value) is str and value[:1].isalpha() and value.isprintable() and value not in WORDS
-    is_plain = is_word and value == value.strip(BLANKS) and value.lower().encode() not in TOTALS
+    is_plain = is_word and value == value.strip(BLANKS) and not TOTAL.match(value)
     return value if is_plain else patches.dumps(value)

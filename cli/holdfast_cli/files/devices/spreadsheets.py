@@ -144,7 +144,7 @@ class Spreadsheet:
 
     def _take(self, entry: Entry, column: Column, cell: str) -> None:
         if column.role == "device":
-            if cell.startswith(("# ", "```")) or cell.lower().encode() in tables.TOTALS:
+            if cell.startswith(("# ", "```")) or tables.TOTAL.match(cell):
                 raise RowError(f"{shown(cell)} is a comment or a row of totals, not a device")
             entry.name = cells.text_of(cell)
         elif column.role == "version":

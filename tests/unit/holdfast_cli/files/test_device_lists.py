@@ -62,3 +62,44 @@ def test_a_damaged_list_gives_no_names(tmp_path, text, cause):
 
     with pytest.raises(CommandError, match=cause):
         names_in(file)
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("dev_eui,site\n70B3D57ED0000001,oslo\n", "line 1: .* row of a table"),
+        ("Lamps\nof May\n\nSerial;Site\n\nlamp-1;oslo\n", "line 6: .* row of a table"),
+        ("| Serial | Site |\n| lamp-1 | oslo |\n", "row of a table"),
+        ("Serial  Site\nlamp-1  oslo\n", "row of a table"),
+        ("lamp-1,lamp-2,lamp-3\n", "row of a table"),
+        ("Serial No.\nlamp-1\n", "line 1: .* heading"),
+        ("Lamps\n\nDevice ID\nlamp-1\n", "line 3: .* heading"),
+        ("lamp-1\nTotal\n", "line 2: .* totals"),
+        ("# lamps\nlamp-1\n", "line 1: .* comment"),
+        ("device\nlamp-1\nTotal: 1\n", "line 3: .* totals"),
+        (" device\n--------\n lamp-1\n(1 row)\n", "line 4: .* totals"),
+        ("device,watts\nlamp-1,5\nTOTAL,5\n", "line 3: .* totals"),
+        ("site,device\noslo,lamp-1\nTotal,1\n", "line 3: .* totals"),
+    ],
+)
+def test_what_may_be_no_name_is_refused(tmp_path, text, cause):
+    (file := tmp_path / "list").write_text(text)
+
+    with pytest.raises(CommandError, match=cause):
+        names_in(file)
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("device\na,1\nb,2\nserial\n", ["a,1", "b,2", "serial"]),
+        ("gateway\ntotal-1\nsum:1\nhall lamp\n", ["gateway", "total-1", "sum:1", "hall lamp"]),
+        ("site,device\nTotal,pump-1\n", ["pump-1"]),
+        ('["Total"]', ["Total"]),
+        (table([["device"], [cell_of("Total")], [cell_of("Total: 1")]]), ["Total", "Total: 1"]),
+    ],
+)
+def test_names_that_resemble_rows_or_totals_can_be_given(tmp_path, text, names):
+    (file := tmp_path / "list").write_text(text)
+
+    assert names_in(file) == names
