@@ -7,6 +7,7 @@ Node.js write one object, in which each key is the name of such an object. Colle
 from __future__ import annotations
 
 import base64
+import math
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -55,11 +56,12 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
 
 def _is_of_a_tool(fields: dict[str, Any]) -> bool:
     """People's own files may have a field `type` too."""
-    if "key" not in fields or fields.keys() - _FIELDS or str(fields.get("type")).lower() not in _TYPES:
+    kind, ttl = fields.get("type"), fields.get("ttl")
+    has_type = isinstance(kind, str) and kind.lower() in _TYPES
+    if "key" not in fields or fields.keys() - _FIELDS or not has_type:
         return False
-    ttl = fields.get("ttl")
     return bool(_OF_A_TOOL & fields.keys()) or (
-        isinstance(ttl, Number) and not 0 <= float(ttl) < _SECONDS_MAX
+        isinstance(ttl, Number) and math.isfinite(float(ttl)) and not 0 <= float(ttl) < _SECONDS_MAX
     )
 
 

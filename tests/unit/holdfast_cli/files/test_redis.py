@@ -198,6 +198,8 @@ def test_an_object_of_keys_on_one_long_line_is_read_in_pieces():
         ('{"key": "a", "type": "hash", "value": "1", "ttl": "1h"}', b"1", HOUR_MS),
         ('{"key": "a", "db": 1, "type": "string", "value": "1", "ttl_ms": 500}', b"1", 500),
         ('{"value": {"type": "string", "value": "1"}, "key": "a"}', b'{"type":"string","value":"1"}', None),
+        ('{"key": "a", "value": "1", "ttl": -1}', b"1", None),
+        ('{"key": "a", "value": "1", "type": null, "db": 1}', b"1", None),
         ("SET a,b c\n", b"b c", None),
         ("key,value,ttl\na,1,-1\n", b"1", None),
     ],
@@ -205,6 +207,16 @@ def test_an_object_of_keys_on_one_long_line_is_read_in_pieces():
 def test_other_files_are_not_taken_for_dumps(text, value, ttl_ms):
     """They may use the same words."""
     assert [(row.value, row.ttl_ms) for row in Read(text).rows] == [(value, ttl_ms)]
+
+
+@pytest.mark.parametrize("kind", ["", '"type": "hash", '])
+@pytest.mark.parametrize("ttl", ["NaN", "Infinity", "-Infinity"])
+def test_a_ttl_that_is_no_number_is_a_bad_row_and_no_sign_of_a_dump(kind, ttl):
+    """Python's json module writes NaN for a gap in a table of pandas."""
+    read = Read(f'{{"key": "a", {kind}"value": "1", "ttl": {ttl}}}\n{{"key": "b", "value": "2"}}\n')
+
+    assert (read.keys, list(read.bad)) == ({"b": "2"}, [1])
+    assert read.bad[1].startswith("ttl: ")
 
 
 @pytest.mark.parametrize("head", [b"REDIS0014", b"VALKEY080"])
