@@ -6,7 +6,7 @@ import json
 import shutil
 import socket
 import subprocess
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 import redis
@@ -165,16 +165,59 @@ def test_a_password_is_used_and_never_shown(start, monkeypatch):
     assert not [result for result, _ in good + refused if "s3" in result.stdout + result.stderr]
 
 
+def with_tls(folder, names: str):
+    """A self-signed certificate for these names, a port, and the lines of configuration for both."""
+    port = free_port()
+    cert, key = folder / f"{port}.crt", folder / f"{port}.key"
+    making = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={port} -addext subjectAltName={names}"
+    subprocess.run([*making.split(), "-keyout", key, "-out", cert], check=True, capture_output=True)
+    lines = f"tls-port {port}", f"tls-cert-file {cert}", f"tls-key-file {key}", "tls-auth-clients no"
+    return cert, port, lines
+
+
 def test_tls_is_verified(start, tmp_path):
     """The certificate must come from a known CA, and have the name of the host."""
-    cert, key, port = tmp_path / "cert", tmp_path / "key", free_port()
-    making = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=r -addext subjectAltName=IP:127.0.0.1"
-    subprocess.run([*making.split(), "-keyout", key, "-out", cert], check=True, capture_output=True)
-    fill(start(f"tls-port {port}", f"tls-cert-file {cert}", f"tls-key-file {key}", "tls-auth-clients no"), 1)
+    cert, port, lines = with_tls(tmp_path, "IP:127.0.0.1")
+    fill(start(*lines), 1)
 
     assert len(load(f"rediss://127.0.0.1:{port}?ssl_ca_certs={cert}")[1]) == 1
     assert "certificate verify failed" in load(f"rediss://127.0.0.1:{port}")[0].stderr
     assert "mismatch" in load(f"rediss://localhost:{port}?ssl_ca_certs={cert}")[0].stderr
+
+
+def test_only_the_url_turns_verification_off_and_that_is_said(start, tmp_path):
+    cert, port, lines = with_tls(tmp_path, "IP:127.0.0.1")
+    fill(start(*lines), 1)
+    url = f"rediss://localhost:{port}?"
+
+    for query in ("ssl_cert_reqs=required", "ssl_cert_reqs=optional", "ssl_check_hostname=false"):
+        assert "certificate verify failed" in load(url + query)[0].stderr
+    assert "mismatch" in load(f"{url}ssl_ca_certs={cert}&ssl_cert_reqs=CERT_REQUIRED")[0].stderr
+    for query in ("ssl_cert_reqs=none", f"ssl_ca_certs={cert}&ssl_check_hostname=False"):
+        result, stored = load(url + query)
+        assert (len(stored), "not verified" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("names", "is_read"), [("DNS:localhost", True), ("IP:127.0.0.1", True), ("DNS:other", False)]
+)
+def test_a_primary_is_certified_for_its_ip_address_or_the_name_in_the_url(start, tmp_path, names, is_read):
+    """Azure's clusters announce IP addresses, and their certificates have only the name."""
+    cert, port, lines = with_tls(tmp_path, names)
+    cluster = f"cluster-port {free_port()}", "cluster-announce-ip 127.0.0.1", f"tls-ca-cert-file {cert}"
+    client = start(*lines, *cluster, "cluster-enabled yes", "tls-cluster yes")
+    client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
+    address = urls.parse(f"rediss://localhost:{port}?ssl_ca_certs={cert}", None)
+
+    with closing(connections.Connection(address.of_primary("127.0.0.1", port))) as primary:
+        if is_read:
+            primary.check()
+        else:
+            with pytest.raises(FileError, match="mismatch"):
+                primary.check()
+    assert (load(f"rediss://localhost:{port}?ssl_ca_certs={cert}")[0].exit_code == 0) is (
+        "localhost" in names
+    )
 
 
 def test_a_unix_socket_is_read(start, tmp_path_factory):

@@ -130,7 +130,10 @@ def _open_server(url: str, asked: Asked, match: str | None, remarks: Problems) -
     """The rows of a running Redis, and the number of its keys."""
     if asked != Asked(redis_db=asked.redis_db):
         raise click.UsageError("--format and the other options for files do not apply to a running Redis")
-    server = Server(urls.parse(url, asked.redis_db), None if match is None else os.fsencode(match))
+    address = urls.parse(url, asked.redis_db)
+    if address.is_unverified:
+        note(f"the identity of {address} is not verified, as the URL asks: another server could pose as it")
+    server = Server(address, None if match is None else os.fsencode(match))
     note(f"{server} has {count_text(server.total, 'key')}")
     for db, count in sorted(server.elsewhere.items()):
         note(f"database {db} has {count_text(count, 'key')} and is not read: load it with --redis-db {db}")

@@ -6,6 +6,8 @@ skip keys without an error.
 
 from __future__ import annotations
 
+import re
+import socket
 import time
 from collections.abc import Sequence
 from typing import Any, Final
@@ -17,6 +19,7 @@ CONNECT_S: Final = 5
 REPLY_S: Final = 30
 PAUSES_S: Final = (0.0, 0.5, 2.0, 5.0)  # before each attempt to connect again
 _RIGHTS: Final = "the user needs `~* +@read +info +select`, in a cluster also `+cluster|slots +cluster|nodes`"
+_IP_ADDRESS_MISMATCH: Final = 64  # OpenSSL's X509_V_ERR_IP_ADDRESS_MISMATCH
 
 Command = tuple[str | bytes | int, ...]
 
@@ -39,12 +42,16 @@ class Connection:
         common = {**address.login, "db": address.db, "protocol": 2, "socket_timeout": REPLY_S}
         tcp = {**common, "host": address.host, "port": address.port, "socket_connect_timeout": CONNECT_S}
         library: Any = redis  # its connections have no annotations
+        self._by_cluster_name: Any = None  # replaces the socket if the certificate lacks the IP address
         if address.port is None:
             self._socket = library.UnixDomainSocketConnection(address.host, **common)
         elif address.tls is None:
             self._socket = library.Connection(**tcp)
         else:
-            self._socket = library.SSLConnection(**tcp, **address.tls, ssl_check_hostname=True)
+            self._socket = library.SSLConnection(**tcp, **address.tls)
+            if address.cluster_host is not None:
+                named = {**tcp, **address.tls, "host": address.cluster_host}
+                self._by_cluster_name = _dialling(library, address.host)(**named)
 
     def __repr__(self) -> str:
         return f"<Connection to {self.address}>"
@@ -92,6 +99,9 @@ class Connection:
                 self.sure(problem)
             except (self._errors.RedisError, OSError, ValueError) as problem:
                 self.close()
+                if self._by_cluster_name is not None and _lacks_ip_address(problem):
+                    self._socket, self._by_cluster_name = self._by_cluster_name, None
+                    continue
                 if (pause := next(pauses, None)) is None:
                     raise self._unreachable(problem) from None
                 time.sleep(pause)
@@ -133,8 +143,32 @@ class Connection:
         advice = "check the address; a server with TLS needs rediss://"
         if self.address.tls is not None:
             advice = "check the address, and that it has TLS; name a private CA with ?ssl_ca_certs=FILE"
+        if re.search("self.signed certificate", cause):
+            advice += ". If the provider publishes none, ?ssl_cert_reqs=none trusts whoever answers"
         return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
 
     def _without_secrets(self, problem: Exception) -> str:
         """A server that does not know AUTH quotes its arguments."""
         return str(problem).partition(", with args beginning")[0]
+
+
+def _lacks_ip_address(problem: Exception) -> bool:
+    """Whether the certificate is not for the IP address that was dialled. redis-py wraps the TLS error."""
+    return getattr(problem.__context__, "verify_code", None) == _IP_ADDRESS_MISMATCH
+
+
+def _dialling(library: Any, ip_address: str) -> Any:
+    """A class of TLS connections that go to this address, and verify the certificate for their `host`.
+
+    Hosted clusters, such as Azure's, announce IP addresses, but their certificates have only the cluster's
+    name. redis-py has no setting for that, so this replaces the step below its TLS layer.
+    """
+
+    def connect(connection: Any) -> socket.socket:
+        plain = socket.create_connection((ip_address, connection.port), CONNECT_S)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        plain.settimeout(REPLY_S)
+        return plain
+
+    tcp = type("TcpConnection", (library.Connection,), {"_connect": connect})
+    return type("TlsConnection", (library.SSLConnection, tcp), {})

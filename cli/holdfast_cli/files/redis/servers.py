@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from typing import Final
 
 from holdfast_cli.files.problems import FileError
@@ -45,7 +44,7 @@ class Server:
             self._slots = self._slots_now()
             if self._slots:
                 primaries = sorted({(host, port) for _, _, host, port in self._slots})
-                self._nodes = [Connection(replace(address, host=host, port=port)) for host, port in primaries]
+                self._nodes = [Connection(address.of_primary(host, port)) for host, port in primaries]
             self._check()
         except FileError:
             self._close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
@@ -13,6 +13,11 @@ from holdfast_cli.files.problems import FileError
 BEGINS: Final = re.compile(r"(?i)(?:(?:redis|valkey)(?:s|[+-]\w+)?|unix)://")
 PASSWORD_VARIABLES: Final = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")
 _TLS_FILES: Final[tuple[str, ...]] = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+_TLS_CHECKS: Final[dict[str, dict[str, Any]]] = {
+    # For a client, `optional` is the same as `required`. Celery's URLs have the prefix CERT_.
+    "ssl_cert_reqs": {"required": "required", "optional": "required", "none": "none"},
+    "ssl_check_hostname": {"true": True, "false": False},
+}
 _HOST: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]+))(?::(\d{1,5}))?(?:/(\d{0,9}))?")
 _FORM: Final = "write redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://... for TLS, or unix:///PATH[?db=DB]"
 
@@ -24,8 +29,9 @@ class Address:
     Attributes:
         host: with port None, the path of a socket.
         db: the number of the database.
-        tls: the files for TLS, by their names in redis-py. None: no TLS.
+        tls: the files and checks for TLS, by their names in redis-py. None: no TLS.
         login: user name and password, by their names in redis-py.
+        cluster_host: the host in the URL, if this is a primary that the server there has announced.
     """
 
     host: str
@@ -33,6 +39,16 @@ class Address:
     db: int
     tls: dict[str, Any] | None = field(repr=False)
     login: dict[str, Any] = field(repr=False)
+    cluster_host: str | None = None
+
+    @property
+    def is_unverified(self) -> bool:
+        """Whether the URL has turned off a check of the server's certificate."""
+        return self.tls is not None and not self.tls["ssl_check_hostname"]
+
+    def of_primary(self, host: str, port: int) -> Address:
+        """The address of a primary that this server announces."""
+        return replace(self, host=host, port=port, cluster_host=self.host)
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -58,10 +74,11 @@ def parse(url: str, db: int | None) -> Address:
     login, _, rest = ("", "", rest) if rest.startswith("/") else rest.rpartition("@")
     place, _, query = rest.partition("?")
     given = dict(parse_qsl(query, keep_blank_values=True))
-    tls = {name: given.pop(name) for name in _TLS_FILES if name in given} if scheme == "rediss" else None
+    tls = _take_tls(given) if scheme == "rediss" else None
     numbers = [given.pop("db", None), None if db is None else str(db)]
     if given:
-        raise FileError(f"the URL may have only the parameter db, and with rediss:// {', '.join(_TLS_FILES)}")
+        known = ", ".join((*_TLS_FILES, *_TLS_CHECKS))
+        raise FileError(f"the URL may have only the parameter db, and with rediss:// {known}")
     if scheme == "unix" and place.startswith("/"):
         host, port = unquote(place), None
     elif scheme != "unix" and (found := _HOST.fullmatch(place)) and 0 < int(found[3] or 6379) < 1 << 16:
@@ -73,6 +90,21 @@ def parse(url: str, db: int | None) -> Address:
     if len(named) > 1 or not all(re.fullmatch(r"[0-9]{1,9}", number) for number in named):
         raise FileError("the URL and --redis-db must name one database, by its number")
     return Address(host, port, int(named.pop()) if named else 0, tls, _login(login))
+
+
+def _take_tls(given: dict[str, str]) -> dict[str, Any]:
+    """Removes the parameters for TLS. Every check is on unless one of them turns it off."""
+    tls: dict[str, Any] = {name: given.pop(name) for name in _TLS_FILES if name in given}
+    for name, choices in _TLS_CHECKS.items():
+        if name in given:
+            choice = given.pop(name).lower().removeprefix("cert_")
+            if choice not in choices:
+                raise FileError(f"{name} in the URL must be one of {', '.join(choices)}")
+            tls[name] = choices[choice]
+    checks_issuer = tls.setdefault("ssl_cert_reqs", "required") == "required"
+    if tls.setdefault("ssl_check_hostname", checks_issuer) and not checks_issuer:
+        raise FileError("ssl_check_hostname=true contradicts ssl_cert_reqs=none: remove one from the URL")
+    return tls
 
 
 def _login(text: str) -> dict[str, Any]:

@@ -27,7 +27,9 @@ def test_place_and_database_are_read(url, place, db):
     [
         "redis://:hunter2", "redis://h:99999", "redis://h/hunter2", "redis://h?password=a@hunter2",
         "redis://h?hunter2", "redis://h?db=hunter2", "redis://h/2", "redis+sentinel://:hunter2@h",
-        "redis://h?ssl_ca_certs=ca",
+        "redis://h?ssl_ca_certs=ca", "redis://h?ssl_cert_reqs=required", "rediss://h?ssl_cert_reqs=hunter2",
+        "rediss://h?ssl_cert_reqs=", "rediss://h?ssl_check_hostname=hunter2",
+        "rediss://h?ssl_cert_reqs=none&ssl_check_hostname=true",
     ],
 )  # fmt: skip
 def test_a_doubtful_url_is_refused(url):
