@@ -89,14 +89,14 @@ def _column(titles: Sequence[str]) -> int | None:
 def _of_lines(lines: TextLines) -> Numbered:
     above: set[str] | None = None  # the separators in the previous name
     for line in lines:
+        if not line.strip():
+            continue
         if _NO_NAME.fullmatch(name := line.rstrip("\r\n")):
             raise FileError(
                 f"line {lines.line}: {name[:80]!r} does not look like a name. Give names without quotes or"
                 " spaces around them, CSV with a column `device`, or the output of a command with -o json."
                 " If it is a name, give it with --device"
             )
-        if not name:
-            continue
         _refuse_remark(lines.line, name)
         # A name may contain a separator. A table has one in its first line, or in successive lines.
         separators = set(_SEPARATOR.findall(name))

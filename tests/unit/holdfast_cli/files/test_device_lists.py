@@ -23,7 +23,7 @@ def table(rows, separator=","):
 
 
 FORMS = {
-    "lines": "\n".join((*NAMES, "", NAMES[0])),
+    "lines": "\n".join((*NAMES, "", "  ", NAMES[0])),
     "one column": table([["Device ID"], *([name] for name in NAMES)]),
     "a title and semicolons": table(
         [["Lamps"], [], ["site", "thingName"], *(["a", name] for name in NAMES)], ";"
