@@ -516,6 +516,16 @@ def test_a_search_by_pattern_pauses_and_says_how_far_it_got(page, node):
     expect(status).to_contain_text("0 matches so far, in 50,000 names searched")
 
 
+def test_a_pattern_that_is_too_long_is_refused(page, node):
+    """It may come from a link. The browser cannot compile an expression of any size."""
+    page.goto(node.url("keys?namespace=cache&pattern=" + "a" * 40_000))
+    expect(page.get_by_text("This pattern is too long")).to_be_visible()
+
+    page.get_by_label("Pattern, with").fill("?" * 2048)
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("No key matches")).to_be_visible()
+
+
 def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, node):
     """A rejection stays text. The page notices the end of the bridge, which changes no document."""
     node.put(BRIDGE_KEY, RUN.pack(7), "fleet")

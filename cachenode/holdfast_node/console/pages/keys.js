@@ -21,7 +21,7 @@ import {
 } from "../kit.js";
 import { Key } from "./fleet/key.js";
 import { lifeOf, Preview, sizeOf } from "./fleet/key-cells.js";
-import { parsePattern } from "./fleet/pattern.js";
+import { PATTERN_LENGTH_MAX, parsePattern } from "./fleet/pattern.js";
 import { PAGE_ITEMS, Scanned, useNameSearch, useScan } from "./fleet/scan.js";
 import { ScopedPage, useKeyCount } from "./fleet/scope.js";
 import { peek } from "./fleet/stored.js";
@@ -70,6 +70,12 @@ function Matching({ namespace, pattern }) {
   <//><//>`;
 }
 
+function TooLong({ pattern }) {
+  return html`<${Card} flush><${Empty} icon="warn" tone="warn" title="This pattern is too long">
+    It has ${format.count(pattern.length)} characters. Shorten it to ${format.count(PATTERN_LENGTH_MAX)}, for example with *.
+  <//><//>`;
+}
+
 function Keys({ namespace, prefix }) {
   const scan = useKeys(namespace, prefix);
   const total = useKeyCount(namespace);
@@ -93,6 +99,7 @@ function Browser({ namespace, prefix, pattern }) {
     setParams({ namespace, prefix: null, pattern: null, [way]: text });
     setSearches(searches + 1);
   };
+  const ByPattern = pattern?.length > PATTERN_LENGTH_MAX ? TooLong : Matching;
   return html`
     <${Card}><${Form} inline onSubmit=${search}>
       <${Field} label=${way === "pattern" ? "Pattern, with * ? or [a-z]" : "Key, or its beginning"} grow mono
@@ -100,7 +107,7 @@ function Browser({ namespace, prefix, pattern }) {
       <${Choice} label="Search by" value=${way} options=${WAYS} onChange=${(chosen) => setDraft({ way: chosen, text })} />
       <${Button} type="submit" kind="primary" icon="search">Search<//>
     <//><//>
-    <${pattern ? Matching : Keys} key=${searches} namespace=${namespace} prefix=${prefix} pattern=${pattern} />
+    <${pattern ? ByPattern : Keys} key=${searches} namespace=${namespace} prefix=${prefix} pattern=${pattern} />
   `;
 }
 

@@ -1,5 +1,8 @@
 // Patterns for keys, written as for Redis: * ? [a-c] [^a], and \ before a character that stands for itself.
 
+/** Twice the longest key, so that each of its characters can be escaped. */
+export const PATTERN_LENGTH_MAX = 2048;
+
 const TOKEN = /(?<star>\*)|(?<any>\?)|\[(?<not>\^?)(?<members>(?:\\.|[^\]\\])+)\]|\\?(?<plain>.)/gsu;
 const MEMBER = /\\?(.)(?:-\\?(.))?/gsu;
 
