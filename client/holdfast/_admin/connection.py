@@ -365,6 +365,8 @@ class Connection(Admin):
             failures.too_old.append(address)
         elif (refusal := failure.node_error) is not None:
             failures.add_refusal(refusal)
+        elif (denial := failure.proxy_denial(address)) is not None:
+            failures.add_denial(address, denial)
         elif failure.status is StatusCode.DEADLINE_EXCEEDED:
             failures.add_silence(address, self._explained(address, f"did not answer within {timeout_s:g} s"))
         elif isinstance(failure.cause, ConnectionRefusedError):

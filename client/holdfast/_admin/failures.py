@@ -45,6 +45,7 @@ class Failures:
         self._refused: HoldfastError | None = None
         self.too_old: list[str] = []
         self._silent: dict[str, str] = {}  # address -> why
+        self._denials: dict[str, HoldfastError] = {}  # of proxies, by address
         self._with_tls_problem: set[str] = set()
 
     def add_refusal(self, refusal: HoldfastError) -> None:
@@ -59,11 +60,20 @@ class Failures:
         if tls_problem:
             self._with_tls_problem.add(address)
 
+    def add_denial(self, address: str, denial: HoldfastError) -> None:
+        """Notes a proxy's denial. Another endpoint may be open."""
+        self._denials[address] = denial
+        self.add_silence(address, "is a proxy that denies access")
+
     def error(self, method: str) -> HoldfastError:
         """The error that helps most."""
         if self._refused is not None:
             return self._refused
-        return _unsupported(method, self.too_old) if self.too_old else self._unreachable()
+        if self.too_old:
+            return _unsupported(method, self.too_old)
+        if self._denials and self._denials.keys() == self._silent.keys():
+            return next(iter(self._denials.values()))
+        return self._unreachable()
 
     def _unreachable(self) -> UnansweredError:
         sentences = [f"{address} {why}" for address, why in self._silent.items()]

@@ -1,8 +1,8 @@
 """Why a session has no connection, for its errors, and the wait for its first one.
 
 A *mistake* is a failure that waiting does not mend: a node rejects the API token or belongs to another
-cluster, or TLS fails at all endpoints. Before the first connection it ends every wait at once. The session
-keeps trying, so it connects when the mistake is mended.
+cluster, or at all endpoints TLS fails or a proxy denies access. Before the first connection it ends every
+wait at once. The session keeps trying, so it connects when the mistake is mended.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ class ConnectionFailures:
         self._endpoints: Sequence[str] = ()
         self._source = ""
         self._rejections: dict[str, HoldfastError] = {}  # by address
+        self._denials: dict[str, HoldfastError] = {}  # of proxies, by address
         self._causes: dict[str, str] = {}  # by address: why TLS prevents a connection
         self._diagnose_at: dict[str, float] = {}
         self._news = asyncio.Event()
@@ -52,6 +53,7 @@ class ConnectionFailures:
 
     def connected(self, address: str) -> None:
         """The node at the address has answered."""
+        self._denials.pop(address, None)
         self._causes.pop(address, None)
         self._diagnose_at.pop(address, None)
         if not self.first_connection.is_set():
@@ -71,6 +73,20 @@ class ConnectionFailures:
         if now >= self._diagnose_at.get(address, now):
             self._diagnose_at[address] = now + DIAGNOSE_EVERY_S
             self._spawn(self._diagnose(address))
+
+    def note_denial(self, address: str, denial: HoldfastError | None) -> None:
+        """Remembers whether a proxy has denied the latest attempt to connect."""
+        self._denials.pop(address, None)
+        if denial is not None:
+            self._denials[address] = denial
+            if self.mistake() is not None:
+                self._announce()
+
+    def denial(self) -> HoldfastError | None:
+        """A new error if proxies deny access at all endpoints."""
+        if self._endpoints and self._denials.keys() >= set(self._endpoints):
+            return copy.copy(self._denials[self._endpoints[0]])
+        return None
 
     async def _diagnose(self, address: str) -> None:
         cause = await self._channels.diagnose(address)
@@ -94,7 +110,7 @@ class ConnectionFailures:
             return copy.copy(next(iter(self._rejections.values())))
         if self._causes and self._causes.keys() >= set(self._endpoints):
             return TlsError(Reason.INVALID, f"cannot connect to {self}")
-        return None
+        return self.denial()
 
     def _announce(self) -> None:
         if mistake := self.mistake():

@@ -719,13 +719,15 @@ class Session:
         if self.closed:
             return
         if not stream.was_welcomed:
+            self._failures.note_denial(stream.address, stream.proxy_denial)
             self._failures.not_connected(stream.address, why, stream.rejection)
         elif was_used:
             self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
         cause = why if stream.was_welcomed else f"{why} ({stream.address} cannot be reached)"
+        denial = self._failures.denial() if stream.proxy_denial and not self.streams.ready() else None
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
             lost = retry.connection_lost(cause, sent=was_sent, is_write=call.level == WRITE)
-            self.on_failure(call, stream, stream.rejection or lost)
+            self.on_failure(call, stream, stream.rejection or denial or lost)
         self._retry_queue.flush()
         if was_used or (self.has_connected and not self.streams.ready()):
             self.refresh_map()  # the node may have left the cluster

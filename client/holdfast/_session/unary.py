@@ -161,6 +161,8 @@ def note_failure(session: Session, address: str, problem: TransportError, *, is_
     failure = error_of(problem, address, is_write=is_write)
     if problem.lacks_method:  # INVALID would be final, but another node may have the method
         return error(Reason.STOPPED, failure.message, field=failure.field)
+    if (denial := problem.proxy_denial(address, is_write=is_write)) is not None:
+        return denial
     if problem.node_error is None:
         session.refresh_map()
         for node, known in session.router.nodes().items():

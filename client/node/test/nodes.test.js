@@ -174,3 +174,29 @@ test("a watch takes the response that has arrived while the event loop was block
   assert.equal((await responses.next()).value, "response");
   await responses.return();
 });
+
+/** Answers each request with an error page. */
+async function proxy(context, status) {
+  const server = http2.createServer((_, response) => response.writeHead(status).end("<html>")).listen(0, "127.0.0.1");
+  context.after(() => server.close());
+  await once(server, "listening");
+  return `127.0.0.1:${server.address().port}`;
+}
+
+for (const [status, reason] of [
+  [401, "UNAUTHENTICATED"],
+  [403, "PERMISSION_DENIED"],
+]) {
+  test(`a proxy's ${status} is final`, async (context) => {
+    const client = connect({ endpoints: await proxy(context, status), timeoutMs: 10_000 });
+    context.after(() => client.close());
+    await assert.rejects(client.put("k", "v"), { reason, outcome: "REFUSED", message: /proxy/ });
+  });
+}
+
+test("a proxy's 403 is not final while another endpoint may recover", async (context) => {
+  const endpoints = `${await proxy(context, 403)},${await proxy(context, 503)}`;
+  const client = connect({ endpoints, timeoutMs: 300 });
+  context.after(() => client.close());
+  await assert.rejects(client.put("k", "v"), { reason: "DEADLINE" });
+});

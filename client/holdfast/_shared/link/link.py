@@ -63,6 +63,7 @@ class Link(ABC):
         self.was_welcomed = False
         self.is_retired = False
         self.rejection: HoldfastError | None = None  # the node does not know the caller
+        self.proxy_denial: HoldfastError | None = None  # it says nothing about other addresses
         self.is_connecting = False  # the node has not accepted the connection yet
         self.has_served_watch = False  # on another stream
         self._accepted_at = math.inf
@@ -155,6 +156,8 @@ class Link(ABC):
             refusal = exc.node_error if isinstance(exc, TransportError) else None
             if refusal is not None and refusal.reason is Reason.UNAUTHENTICATED:
                 self.rejection = refusal
+            if isinstance(exc, TransportError) and not self.was_welcomed:
+                self.proxy_denial = exc.proxy_denial(self.address)
         finally:
             await self._end(writer)
 

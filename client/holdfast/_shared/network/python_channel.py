@@ -46,6 +46,7 @@ TIMEOUT_MS_MAX: Final = 99_999_999  # the header has eight digits
 CALL_WINDOW_BYTES: Final = 4 << 20  # so much may wait to be read
 CONNECTION_WINDOW_BYTES: Final = 1 << 30  # a call that is not read must not hold up the others
 _UNCOMPRESSED: Final = b"\0"  # the flag before each message; the length follows as on the direct path
+_DENIALS: Final = {"401": StatusCode.UNAUTHENTICATED, "403": StatusCode.PERMISSION_DENIED}  # by HTTP status
 _CODES: Final = {str(code.value[0]).encode(): code for code in StatusCode}
 
 
@@ -559,7 +560,7 @@ def _status(headers: dict[bytes, bytes]) -> TransportError | None:
     if code is None:
         status = headers.get(b":status", b"").decode(errors="replace")
         details = f"an answer with HTTP status {status} is not one of gRPC"
-        return TransportError(StatusCode.UNAVAILABLE, details)
+        return TransportError(_DENIALS.get(status, StatusCode.UNAVAILABLE), details)
     if code is StatusCode.OK:
         return None
     binary = (name for name in headers if name.endswith(b"-bin"))

@@ -73,6 +73,18 @@ class TransportError(Exception):
         except (KeyError, DecodeError, ValueError):
             return None
 
+    def proxy_denial(self, address: str, *, is_write: bool = False) -> HoldfastError | None:
+        """The error if access is denied without a node's error, as by a proxy's 401 or 403.
+
+        A proxy may also end a call that it has passed on, so a write stays in doubt.
+        """
+        is_denied = self.status in (StatusCode.UNAUTHENTICATED, StatusCode.PERMISSION_DENIED)
+        if not is_denied or self.node_error is not None:
+            return None
+        message = f"a proxy at {address} denies access ({self.details}): check its rules and your credentials"
+        outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
+        return error(_REFUSING_STATUSES[self.status], message, outcome=outcome)
+
 
 def error_of(
     failure: TransportError,

@@ -4,7 +4,17 @@ import { type Failure, noAnswer } from "../errors";
 import { setImmediate } from "../timers";
 import { decodeFailure } from "../wire/messages";
 
-export const Code = { OK: 0, CANCELLED: 1, DEADLINE_EXCEEDED: 4, RESOURCE_EXHAUSTED: 8, UNAVAILABLE: 14 } as const;
+export const Code = {
+  OK: 0,
+  CANCELLED: 1,
+  DEADLINE_EXCEEDED: 4,
+  PERMISSION_DENIED: 7,
+  RESOURCE_EXHAUSTED: 8,
+  UNAVAILABLE: 14,
+  UNAUTHENTICATED: 16,
+} as const;
+
+const CODE_OF_HTTP_STATUS: Record<number, number> = { 401: Code.UNAUTHENTICATED, 403: Code.PERMISSION_DENIED };
 
 export interface Status {
   readonly code: number;
@@ -40,6 +50,10 @@ export function failureOf({ code, details, trailers }: Status): Failure {
     if (typeof encoded === "string") return decodeFailure(Buffer.from(encoded, "base64"));
   } catch {
     // The details are damaged, and the code remains.
+  }
+  if (code === Code.UNAUTHENTICATED || code === Code.PERMISSION_DENIED) {
+    const reason = code === Code.UNAUTHENTICATED ? "UNAUTHENTICATED" : "PERMISSION_DENIED";
+    return noAnswer(reason, `a proxy denies access (${details}): check its rules and your credentials`);
   }
   return noAnswer(code === Code.DEADLINE_EXCEEDED ? "DEADLINE" : "STOPPED", details || "the node has ended the call");
 }
@@ -129,8 +143,9 @@ export class Exchange {
     this.status = statusOf(headers);
     if (this.status || this.hasEnded) return;
     const httpStatus = Number(headers[":status"]);
+    const code = CODE_OF_HTTP_STATUS[httpStatus] ?? Code.UNAVAILABLE;
     if (httpStatus === constants.HTTP_STATUS_OK) this.listener.onHeaders?.(headers);
-    else this.end({ code: Code.UNAVAILABLE, details: `the answer has the HTTP status ${httpStatus}, and is not gRPC` });
+    else this.end({ code, details: `the answer has the HTTP status ${httpStatus}, and is not gRPC` });
   }
 
   private onData(chunk: Buffer): void {

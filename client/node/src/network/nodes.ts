@@ -54,6 +54,8 @@ class Peer {
   failures = 0;
   leftAt = -Infinity;
   problem = "no answer yet";
+  /** Whether the latest hello got a final answer. */
+  isRejected = false;
 
   constructor(readonly ip: string) {}
 }
@@ -206,7 +208,10 @@ export class Nodes {
   private connect(host: Host, peer: Peer): void {
     const { listener } = this;
     peer.link = new Link({ ...host.address, ip: peer.ip }, this.settings, this.sessionId, peer.liveness, {
-      onWelcome: (link, welcome) => this.admit(host, link, welcome),
+      onWelcome: (link, welcome) => {
+        peer.isRejected = false;
+        this.admit(host, link, welcome);
+      },
       onAnswers: (link, answers) => listener.onAnswers(link, answers),
       onRetired: (link) => {
         this.detach(peer, link);
@@ -216,8 +221,10 @@ export class Nodes {
         this.detach(peer, link);
         this.links.delete(link);
         peer.problem = failure.message;
-        const isRejected = host.node === undefined && !link.node && !mayPass(failure.reason);
-        if (isRejected) this.rejection = { failure, askedAt: link.openedAt };
+        peer.isRejected = host.node === undefined && !link.node && !mayPass(failure.reason);
+        // A node's refusal holds for the cluster, but a proxy speaks only for its own address.
+        const isFinal = failure.outcome === "REFUSED" || this.areAllEndpointsRejected();
+        if (peer.isRejected && isFinal) this.rejection = { failure, askedAt: link.openedAt };
         listener.onEnded(link, failure);
       },
       isClientIdle: () => listener.isClientIdle(),
@@ -232,6 +239,10 @@ export class Nodes {
     const wasStable = this.usable.includes(link) && peer.leftAt - link.openedAt >= STABLE_MS;
     peer.failures = wasStable ? 0 : peer.failures + 1;
     this.usable = this.usable.filter((other) => other !== link);
+  }
+
+  private areAllEndpointsRejected(): boolean {
+    return this.endpoints.every(({ peers }) => peers.length && peers.every((peer) => peer.isRejected));
   }
 
   private admit(host: Host, link: Link, welcome: Welcome__Output): void {

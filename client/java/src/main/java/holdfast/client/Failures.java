@@ -54,8 +54,13 @@ final class Failures {
         for (var cause = status.getCause(); cause != null; cause = cause.getCause()) {
             text.append(": ").append(cause);
         }
-        boolean isLate = status.getCode() == Status.Code.DEADLINE_EXCEEDED;
-        return unknown(isLate ? Reason.REASON_DEADLINE : Reason.REASON_STOPPED, text.toString());
+        String denied = "a proxy denies access (" + text + "): check its rules and your credentials";
+        return switch (status.getCode()) {
+            case DEADLINE_EXCEEDED -> unknown(Reason.REASON_DEADLINE, text.toString());
+            case UNAUTHENTICATED -> unknown(Reason.REASON_UNAUTHENTICATED, denied);
+            case PERMISSION_DENIED -> unknown(Reason.REASON_PERMISSION_DENIED, denied);
+            default -> unknown(Reason.REASON_STOPPED, text.toString());
+        };
     }
 
     private static Types.Error of(Reason reason, Outcome outcome, String message) {
@@ -85,6 +90,11 @@ final class Failures {
             case REASON_BUSY -> !"cached".equals(failure.getField()); // that value would be just as old later
             default -> false;
         };
+    }
+
+    static boolean deniesAccess(Types.Error failure) {
+        return failure.getReason() == Reason.REASON_UNAUTHENTICATED
+                || failure.getReason() == Reason.REASON_PERMISSION_DENIED;
     }
 
     /** Whether the node may be cut off or ill, so that other calls should prefer another one. */

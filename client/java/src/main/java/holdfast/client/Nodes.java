@@ -196,8 +196,12 @@ final class Nodes implements Connection.Events {
     /** An endpoint has not welcomed the client. If that is the user's mistake, calls need not wait. */
     private void explain(Connection connection, Types.Error why) {
         if (!ready.isEmpty()) return;
-        if (why.getReason() == Reason.REASON_UNAUTHENTICATED || why.getReason() == Reason.REASON_PERMISSION_DENIED) {
-            events.rejected(why);
+        if (Failures.deniesAccess(why)) {
+            // A node's refusal holds for the cluster, but a proxy speaks only for its own address.
+            boolean isOfNode = why.getOutcome() == Types.Outcome.OUTCOME_REFUSED;
+            boolean areAllDenied =
+                    givenLinks().stream().allMatch(link -> link.problem != null && Failures.deniesAccess(link.problem));
+            if (isOfNode || areAllDenied) events.rejected(why);
         } else if (generation == 0 && !connection.wasSilent) {
             diagnose(connection.link);
         }
