@@ -19,7 +19,7 @@ from pathlib import Path
 
 LINUX_ONLY = (
     (os, "fdatasync posix_fallocate posix_fadvise sched_getaffinity sched_setaffinity pidfd_open eventfd"),
-    (os, "memfd_create pipe2 getxattr waitid O_PATH O_TMPFILE O_DIRECT"),
+    (os, "memfd_create pipe2 getxattr O_PATH O_TMPFILE O_DIRECT"),
     (time, "CLOCK_BOOTTIME"),
     (select, "epoll POLLRDHUP"),
     (socket, "TCP_USER_TIMEOUT TCP_KEEPIDLE TCP_QUICKACK TCP_CORK SO_PEERCRED MSG_MORE"),
@@ -35,6 +35,8 @@ def imitate(folder: str) -> None:
     socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
     _imitate_fcntl(Path(folder, FULL_SYNCS))
     _imitate_file_limit()
+    waitid = os.waitid
+    os.waitid = lambda kind, child, options: waitid(kind, child, options | os.WSTOPPED)
     for module, names in LINUX_ONLY:
         for name in names.split():
             delattr(module, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import re
@@ -42,6 +43,7 @@ with holdfast.admin.connect_blocking(timeout_s=60) as admin:
             count += 1
             assert cache.increment("visits").value == count
 """
+ECHOES_TWICE = "print(input(), flush=True); print(input())"
 RETRIES_BLINDLY = """
 import itertools, os, grpc
 from holdfast.v1 import cache_pb2, cache_pb2_grpc
@@ -112,6 +114,22 @@ def runs(tmp_path):
     return Runs(tmp_path)
 
 
+class Terminal:
+    def __init__(self) -> None:
+        self.keyboard, self.device = pty.openpty()
+
+    def type(self, keys: str) -> None:
+        os.write(self.keyboard, keys.encode())
+
+
+@pytest.fixture
+def terminal():
+    made = Terminal()
+    yield made
+    os.close(made.keyboard)
+    os.close(made.device)
+
+
 def test_two_runs_at_once_have_their_own_clusters_and_statuses(runs):
     code = CONNECT + "print(cache.increment('runs').value, flush=True); sys.exit(int(input()))"
     with runs.start(*ONE_NODE, *python(code)) as first, runs.start(*ONE_NODE, *python(code)) as second:
@@ -142,18 +160,42 @@ def test_a_signal_goes_to_the_command_and_the_cluster_serves_its_teardown(number
     runs.check_nothing_is_left()
 
 
-def test_ctrl_c_at_a_terminal_reaches_the_command_once(runs):
-    """A second one would interrupt its teardown."""
-    own, theirs = pty.openpty()
-    streams = {"stdin": theirs, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with runs.start(*ONE_NODE, *python(TEARDOWN), before=("setsid", "--ctty"), **streams) as process:
+def test_a_cancelled_run_is_no_success_even_if_the_command_ends_well(runs):
+    with runs.start(*ONE_NODE, "--", "sh", "-c", "trap 'exit 0' TERM; echo waiting; read line") as process:
         assert process.stdout.readline() == "waiting\n"
-        os.write(own, b"\x03")
+        process.terminate()
+        assert process.wait(60) == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["in the background", "after it has read a line"])
+def test_ctrl_c_at_a_terminal_reaches_the_command_once(reads, runs, terminal):
+    """A second one would interrupt its teardown. The child that it leaves is killed."""
+    code = "import subprocess; subprocess.Popen(['sh', '-c', 'trap \"\" INT HUP; sleep 600'])\n"
+    code += "assert input() == 'typed'\n" * reads + TEARDOWN
+    streams = {"stdin": terminal.device, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with runs.start(*ONE_NODE, *python(code), before=("setsid", "--ctty"), **streams) as process:
+        terminal.type("typed\n")
+        assert process.stdout.readline() == "waiting\n"
+        terminal.type("\x03")
         end = ended(process)
-    os.close(own)
-    os.close(theirs)
 
     assert (end.returncode, end.stdout) == (9, "counted 1\n"), end.stderr
+    runs.check_nothing_is_left()
+
+
+def test_ctrl_z_returns_to_the_shell_and_fg_continues_the_command(runs, terminal):
+    script = 'set -m; "$@"; echo "stopped $?"; fg >/dev/null'
+    shell = ("setsid", "--ctty", "bash", "-c", script, "bash")
+    streams = {"stdin": terminal.device, "stdout": subprocess.PIPE, "stderr": terminal.device}
+    with runs.start(*ONE_NODE, *python(ECHOES_TWICE), before=shell, **streams) as process:
+        terminal.type("one\n")
+        assert process.stdout.readline() == "one\n"
+        terminal.type("\x1a")
+        assert process.stdout.readline() == f"stopped {128 + signal.SIGTSTP}\n"
+        terminal.type("two\n")
+        end = ended(process)
+
+    assert (end.returncode, end.stdout) == (0, "two\n")
     runs.check_nothing_is_left()
 
 
@@ -213,6 +255,7 @@ def test_a_secure_cluster_on_macos_syncs_fully_and_keeps_its_data(runs, tmp_path
     wal = data / "node-1/data/wal"
     assert wal in synced & {path.parent for path in synced}
     assert "Traceback" not in (data / "node-1/log").read_text()
+    assert json.loads((data / "cluster.json").read_text())["base_port"] == 7400, "as `make run` needs it"
     runs.check_nothing_is_left()
 
 

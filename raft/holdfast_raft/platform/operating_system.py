@@ -112,6 +112,15 @@ def allow_many_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
+def allow_stopped_children() -> None:
+    """Keeps asyncio from taking a stopped child for one that has ended, and blocking its loop to reap it.
+
+    The waitid of macOS also returns for a stopped child. Python 3.14 uses it wherever it exists.
+    """
+    if IS_MACOS:
+        vars(os).pop("waitid", None)
+
+
 # ---- TCP ----
 
 

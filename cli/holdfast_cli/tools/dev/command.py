@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from holdfast_cli.output import count_text, parse_bytes
 from holdfast_cli.server import requirements
 from holdfast_cli.tools.dev import chaos as dev_chaos
 from holdfast_cli.tools.dev import layout as dev_layout
-from holdfast_cli.tools.dev import mosquitto, running, throwaway
+from holdfast_cli.tools.dev import mosquitto, ports, running, signals
 from holdfast_cli.tools.dev import program as dev_program
 from holdfast_cli.tools.dev import security as dev_security
 from holdfast_cli.tools.dev import worker as dev_worker
@@ -125,15 +126,18 @@ def dev(
         raise click.UsageError("--seed plans the faults of --chaos: give that too")
     program = dev_program.Program(command) if command else None
     is_throwaway = program is not None and folder is None
-    with ExitStack() as stack:
-        folder = stack.enter_context(throwaway.temporary_folder()) if is_throwaway else folder or FOLDER
+    with signals.raising_exit(), ExitStack() as stack:
+        if is_throwaway:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-dev-")))
+        folder = folder or FOLDER
         stack.enter_context(dev_layout.locked(folder))
         splits = tuple(parse_bytes(text) for text in split_at)
         shape = dev_layout.resolve_shape(folder, RequestedShape(nodes, shards, splits, base_port, secure))
         if all_interfaces:
             shape = shape._replace(listen=dev_layout.ALL_INTERFACES)
-        if program and base_port is None and not shape.made:
-            shape = shape._replace(base_port=stack.enter_context(throwaway.free_base_port(shape)))
+        if program and base_port is None:
+            free = stack.enter_context(ports.free_base_port(shape))
+            shape = shape._replace(base_port=free, later_base_port=shape.base_port)
         _check(shape, devices, has_broker=has_broker, has_chaos=has_chaos)
         broker = _start_broker(stack, folder, shape) if has_broker else None
         _write_files(folder, shape)

@@ -24,6 +24,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from holdfast_raft.platform import operating_system
+
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
 
@@ -54,6 +56,7 @@ class Shape(NamedTuple):
     secure: bool = False  # with TLS and rights
     removed: frozenset[int] = frozenset()  # nodes that have left the cluster: see REMOVED_FILE
     listen: str = HOST  # of the nodes' gRPC ports, for this start only
+    later_base_port: int = 0  # if `base_port` is for this start only
 
     def node_ids(self) -> list[int]:
         """The nodes that are started, from 1."""
@@ -172,7 +175,7 @@ def write(folder: Path, shape: Shape) -> None:
         "cluster_id": shape.cluster_id,
         "nodes": shape.nodes,
         "splits": [cut.hex() for cut in shape.splits],
-        "base_port": shape.base_port,
+        "base_port": shape.later_base_port or shape.base_port,
         "made": shape.made,
         **({"secure": True} if shape.secure else {}),
     }
@@ -247,16 +250,24 @@ def ports_in_use(shape: Shape) -> list[str]:
     for node in shape.node_ids():
         ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
         for purpose, address in ports:
-            host, _, port = address.rpartition(":")
-            with socket.socket() as probe:
-                # As the servers do: a port with connections in TIME_WAIT is free.
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind((host, int(port)))
-                    probe.listen(1)
-                except OSError:
-                    found.append(f"{address} ({purpose} of node {node})")
+            if _is_in_use(int(address.rpartition(":")[2])):
+                found.append(f"{address} ({purpose} of node {node})")
     return found
+
+
+def _is_in_use(port: int) -> bool:
+    # macOS lets a server listen on 127.0.0.1 beside one on all interfaces, and takes that one's clients.
+    for host in (HOST, ALL_INTERFACES) if operating_system.IS_MACOS else (HOST,):
+        with socket.socket() as probe:
+            # As the servers do: a port with connections in TIME_WAIT is free.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((host, port))
+                if host == HOST:  # listening on all interfaces would make the firewall ask the user
+                    probe.listen(1)
+            except OSError:
+                return True
+    return False
 
 
 @contextmanager

@@ -76,7 +76,11 @@ class Mosquitto:
             self._process = None
 
     def __enter__(self) -> Self:
-        self.start()
+        try:
+            self.start()
+        except BaseException:  # such as Ctrl-C
+            self.stop(kill=True)
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:

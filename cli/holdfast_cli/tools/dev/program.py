@@ -3,8 +3,9 @@
 The command gets the standard streams and the signals, and the cluster serves until it has ended, so that a
 test's teardown still works after Ctrl-C.
 
-At a terminal it stays in our process group, because a debugger must be able to read from the terminal.
-Without one it gets a group of its own, and whatever it leaves running there is killed when it ends.
+It has a process group of its own. So each signal reaches it once, and whatever it leaves running there is
+killed when it ends. It gets the terminal when it first needs it, as a debugger does. Until then a pager in
+the same pipeline can use the terminal.
 """
 
 from __future__ import annotations
@@ -37,51 +38,91 @@ class Program:
             raise CommandError(f"there is no program {words[0]!r} to run: check its name and PATH", NOT_FOUND)
         self.status: int | None = None
         self._words = words
-        self._process: asyncio.subprocess.Process | None = None
-        self._has_own_group = _foreground_group() is None
+        self._group = 0  # also the id of its first process
+        self._status_if_cancelled = 0
 
     @property
-    def has_started(self) -> bool:
-        return self._process is not None
+    def is_running(self) -> bool:
+        return bool(self._group) and self.status is None
 
     async def run(self, environment: Mapping[str, str]) -> None:
         """Returns when it has ended. If cancelled, it kills the command. Raises CommandError."""
+        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_signal_handler(signal.SIGCHLD, changed.set)
+        self._start(environment)
+        self._pass_on_terminal_signals()
         try:
-            self._process = await asyncio.create_subprocess_exec(
-                *self._words, env=environment, process_group=0 if self._has_own_group else None
-            )
-        except OSError as problem:
-            raise CommandError(f"cannot run {self._words[0]!r}: {problem.strerror}", CANNOT_RUN) from None
-        try:
-            await self._process.wait()
+            while self.status is None:
+                found, how = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
+                if not found:
+                    await changed.wait()
+                    changed.clear()
+                elif os.WIFSTOPPED(how):
+                    self._follow_stop(os.WSTOPSIG(how))
+                else:
+                    self._finish(how)
         finally:
-            self._send(signal.SIGKILL)
-            code = await self._process.wait()
-            self.status = code if code >= 0 else 128 - code
+            if self.status is None:
+                self._send(signal.SIGKILL)
+                self._finish(os.waitpid(self._group, 0)[1])  # noqa: ASYNC222 - it is about to end
 
     def pass_on(self, number: int) -> None:
         """Gives the command a signal that this process has received."""
-        if number != signal.SIGINT:
-            self._send(number)
+        self._send(number)
+        self._send(signal.SIGCONT)
+        if number in (signal.SIGTERM, signal.SIGHUP):
+            self._status_if_cancelled = 128 + number  # even if it ends in good order, its work is not done
             asyncio.get_running_loop().call_later(GRACE_S, self._send, signal.SIGKILL)
-        elif _foreground_group() != os.getpgrp():  # otherwise the terminal has sent it to the command too
-            self._send(number)
+
+    def _start(self, environment: Mapping[str, str]) -> None:
+        ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
+        try:
+            self._group = os.posix_spawnp(
+                self._words[0], list(self._words), environment, setpgroup=0, setsigdef=ignored_by_python
+            )
+        except OSError as problem:
+            raise CommandError(f"cannot run {self._words[0]!r}: {problem.strerror}", CANNOT_RUN) from None
+
+    def _finish(self, how: int) -> None:
+        _move_terminal(self._group, os.getpgrp())
+        self._send(signal.SIGKILL)
+        code = os.waitstatus_to_exitcode(how)
+        self.status = (code if code >= 0 else 128 - code) or self._status_if_cancelled
 
     def _send(self, number: int) -> None:
-        if self._process is None or self.status is not None:
+        if self.is_running:
+            # macOS refuses to signal a group that has only zombies.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._group, number)
+
+    # ---- job control ----
+
+    def _pass_on_terminal_signals(self) -> None:
+        for number in (signal.SIGTSTP, signal.SIGWINCH):
+            asyncio.get_running_loop().add_signal_handler(number, self._send, number)
+
+    def _follow_stop(self, number: int) -> None:
+        """Gives the terminal to a command that asks for it. If it cannot, or after Ctrl-Z, stops too."""
+        if number == signal.SIGSTOP:  # whoever has sent that will also continue it
             return
-        # macOS refuses to signal a group that has only zombies.
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            if self._has_own_group:
-                os.killpg(self._process.pid, number)
-            else:
-                self._process.send_signal(number)
+        if number == signal.SIGTSTP or not _move_terminal(os.getpgrp(), self._group):
+            _move_terminal(self._group, os.getpgrp())
+            signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+            os.killpg(os.getpgrp(), signal.SIGTSTP)  # returns after the shell's `fg` or `bg`
+            self._pass_on_terminal_signals()
+        self._send(signal.SIGCONT)
 
 
-def _foreground_group() -> int | None:
-    """The process group that gets Ctrl-C. None: this process has no terminal."""
+def _move_terminal(owner: int, to: int) -> bool:
+    """Moves the terminal between two process groups. False: there is none, or `owner` does not have it."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])  # or a background process is stopped
     try:
         with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
-            return os.tcgetpgrp(terminal.fileno())
+            if os.tcgetpgrp(terminal.fileno()) != owner:
+                return False
+            os.tcsetpgrp(terminal.fileno(), to)
     except OSError:
-        return None
+        return False
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return True

@@ -13,7 +13,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.tools.dev import layout as dev_layout
-from holdfast_cli.tools.dev import mosquitto, supervisor, welcome
+from holdfast_cli.tools.dev import mosquitto, signals, supervisor, welcome
 from holdfast_cli.tools.dev import security as dev_security
 from holdfast_cli.tools.dev import worker as dev_worker
 from holdfast_cli.tools.fleet import fleet, simulate
@@ -50,12 +50,11 @@ class Run:
     async def until_its_end(self) -> None:
         """Returns when all processes have ended. Raises CommandError, HoldfastError."""
         processes = supervisor.Supervisor(self.folder, self.shape, note, is_throwaway=self.is_throwaway)
-        for number in supervisor.stop_signals():
-            asyncio.get_running_loop().add_signal_handler(number, self._take_signal, number, processes)
-        await processes.run(lambda: self._beside(processes))
+        with signals.handled_by(lambda number: self._take_signal(number, processes)):
+            await processes.run(lambda: self._beside(processes))
 
     def _take_signal(self, number: int, processes: supervisor.Supervisor) -> None:
-        if self.program and self.program.has_started and self.program.status is None:
+        if self.program and self.program.is_running:
             self.program.pass_on(number)
         else:
             self.ending_signal = number

@@ -26,6 +26,7 @@ from holdfast._shared import children
 from holdfast._shared.network.settings import VARIABLES
 from holdfast.errors import HoldfastError
 from holdfast.v1.placement_pb2 import GetMapRequest
+from holdfast_raft.platform import operating_system
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.tools.dev import layout as dev_layout
@@ -53,12 +54,6 @@ _OF_OTHER_NODES = re.compile(
 def own_environment() -> dict[str, str]:
     """This process's variables, without those that name another cluster or its credentials."""
     return {name: value for name, value in os.environ.items() if name not in _OF_OTHER_CLUSTERS}
-
-
-def stop_signals() -> list[signal.Signals]:
-    """The signals that end a dev cluster. Under nohup, SIGHUP does not."""
-    survives_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
-    return [signal.SIGINT, signal.SIGTERM, *([] if survives_hangup else [signal.SIGHUP])]
 
 
 class Supervisor:
@@ -97,6 +92,7 @@ class Supervisor:
 
         Raises CommandError when a node dies before all serve, or when they are not ready in READY_S.
         """
+        operating_system.allow_stopped_children()
         failed: BaseException | None = None
         try:
             async with self._tasks:

@@ -1,37 +1,19 @@
-"""A folder and ports for a dev cluster that lives as long as one command, beside any number of others."""
+"""Free ports for a dev cluster that lives as long as one command, beside other such clusters."""
 
 from __future__ import annotations
 
 import random
-import signal
 import socket
-import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.tools.dev import layout as dev_layout
-from holdfast_cli.tools.dev import supervisor
 
 BASE_PORTS: Final = tuple(17_000 + 600 * block + 10 * place for block in range(8) for place in range(10))
 """Clusters at these ports do not overlap. All their ports are below 32 768, where the ports of outgoing
 connections begin."""
-
-
-@contextmanager
-def temporary_folder() -> Iterator[Path]:
-    """An empty folder. It is removed at the end, even if a signal comes before or during the removal."""
-    for number in supervisor.stop_signals():
-        signal.signal(number, lambda received, _frame: sys.exit(128 + received))
-    with tempfile.TemporaryDirectory(prefix="holdfast-dev-") as folder:
-        try:
-            yield Path(folder)
-        finally:
-            for number in supervisor.stop_signals():
-                signal.signal(number, signal.SIG_IGN)
 
 
 @contextmanager

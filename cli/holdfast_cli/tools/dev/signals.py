@@ -1,0 +1,43 @@
+"""The signals that end `holdfast dev`. Whenever one comes, processes and temporary files are cleaned up."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+
+def _stop_signals() -> list[signal.Signals]:
+    """Under nohup, SIGHUP is not among them."""
+    survives_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, *([] if survives_hangup else [signal.SIGHUP])]
+
+
+@contextmanager
+def raising_exit() -> Iterator[None]:
+    """For the time before the nodes start: a signal raises SystemExit, so that `with` blocks end in order."""
+    before = {
+        number: signal.signal(number, lambda received, _frame: sys.exit(128 + received))
+        for number in _stop_signals()
+    }
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+@contextmanager
+def handled_by(take: Callable[[int], None]) -> Iterator[None]:
+    """For the time in which the nodes run. Afterwards only the cleanup is left, so signals are ignored."""
+    loop, numbers = asyncio.get_running_loop(), _stop_signals()
+    for number in numbers:
+        loop.add_signal_handler(number, take, number)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            loop.remove_signal_handler(number)
+            signal.signal(number, signal.SIG_IGN)
