@@ -160,6 +160,14 @@ def test_a_signal_goes_to_the_command_and_the_cluster_serves_its_teardown(number
     runs.check_nothing_is_left()
 
 
+def test_a_command_that_dies_of_ctrl_c_ends_the_loop_of_a_shell(runs):
+    """A shell tells that by the way in which its child has ended."""
+    end = runs.run(*ONE_NODE, "--", "sh", "-c", "kill -INT $$")
+
+    assert end.returncode == -signal.SIGINT
+    runs.check_nothing_is_left()
+
+
 def test_a_cancelled_run_is_no_success_even_if_the_command_ends_well(runs):
     with runs.start(*ONE_NODE, "--", "sh", "-c", "trap 'exit 0' TERM; echo waiting; read line") as process:
         assert process.stdout.readline() == "waiting\n"
@@ -291,6 +299,7 @@ def test_chaos_exposes_a_retry_without_an_idempotency_key(runs):
     [
         (["--", "no-such-program"], 127, "there is no program 'no-such-program'"),
         (["--chaos", "--nodes", "2", "--", "true"], 2, "--chaos needs at least 3 nodes, not 2"),
+        (["--"], 2, "there is no command after --"),
         (["--seed", "1", "--", "true"], 2, "--seed plans the faults of --chaos"),
     ],
 )

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 KINDS: Final = (*fault_schedule.KILLS, *fault_schedule.PAUSES, fault_schedule.RESHAPE)
 TIMES: Final = fault_schedule.Times(length=60.0, interval=1.5, lead=0.5, tail=0.0)
 """Of one round. Faults begin early and follow closely, because many test suites take only seconds."""
+HOLD_S: Final = 0.05
+"""Enough for a node to pass a write on, and far less than an election timeout."""
 SHARDS_MAX: Final = 8
 """With this many shards, a merge is tried before a split."""
 FIRST_SPLIT: Final = b"m"
@@ -41,7 +43,10 @@ _ENDED: Final = (pb.Plan.PHASE_DONE, pb.Plan.PHASE_CANCELLED)
 
 @dataclass
 class Fault:
-    """One fault that has begun. wall: its time since 1970; begin_s, end_s: since the start of the faults."""
+    """One fault that has begun. It ends when the whole cluster serves again.
+
+    wall: its time since 1970; begin_s, end_s: since the start of the faults.
+    """
 
     what: str
     wall: float
@@ -73,16 +78,16 @@ class Chaos:
             for planned in fault_schedule.plan(rng, KINDS, TIMES):
                 await asyncio.sleep(max(TIMES.lead, planned.begin_s - previous_end_s))
                 previous_end_s = planned.end_s
+                await processes.until_it_serves()
                 with contextlib.suppress(HoldfastError):  # as in an election: this fault is left out
                     await self._inject(planned, processes, admin)
-                await processes.until_it_serves()
 
     def summary(self) -> str:
         """What was done and when, and how to repeat it."""
         if not self.faults:
             return (
                 "chaos: the command ended before the first fault, so nothing was tested against one."
-                " Let it run for ten seconds or more"
+                " Let it run for half a minute"
             )
         heading = f"chaos: {count_text(len(self.faults), 'fault')}; --seed {self.seed} plans the same again"
         return "\n  ".join([heading, *map(str, self.faults)])
@@ -100,9 +105,14 @@ class Chaos:
         led = sum(shard.leader == node for shard in shards_of_users)
         who = f"node {node} (leader of {count_text(led, 'shard')})" if led else f"node {node} (a follower)"
         is_kill = planned.name in {kind.name for kind in fault_schedule.KILLS}
-        async with processes.killed(node) if is_kill else processes.paused(node):
-            with self._recorded(f"{'killed' if is_kill else 'paused'} {who}"):
-                await asyncio.sleep(planned.end_s - planned.begin_s)
+        with self._recorded(f"{'killed' if is_kill else 'paused'} {who}"):
+            try:
+                await _pause_in_the_middle_of_calls(processes, node)
+                async with processes.killed(node) if is_kill else contextlib.nullcontext():
+                    await asyncio.sleep(planned.end_s - planned.begin_s)
+            finally:
+                processes.resume([node])
+            await processes.until_it_serves()
 
     async def _reshape(self, rng: random.Random, shards: Sequence[Shard], admin: Connection) -> None:
         """Makes the first split or merge that the cluster accepts."""
@@ -128,6 +138,22 @@ class Chaos:
         yield fault
         fault.end_s = time.monotonic() - self._began
         self._healed(fault)
+
+
+async def _pause_in_the_middle_of_calls(processes: Supervisor, node: int) -> None:
+    """Pauses a node after it has passed its callers' writes on, and before it can answer them.
+
+    These writes take effect, but their callers never learn it: the case that a careless retry gets wrong. The
+    other nodes are held for a moment, so that the writes stay in that state long enough.
+    """
+    others = [other for other in processes.node_ids if other != node]
+    processes.pause(others)
+    try:
+        await asyncio.sleep(HOLD_S)
+        processes.pause([node])
+    finally:
+        processes.resume(others)
+    await asyncio.sleep(HOLD_S)
 
 
 def _choose_node(name: str, rng: random.Random, nodes: Sequence[int], shards: Sequence[Shard]) -> int:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import secrets
+import signal
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
 import click
 
-from holdfast_cli.commands import CommandError, Options, note, output_option, run, verb
+from holdfast_cli.commands import WORDS, CommandError, Options, note, output_option, run, verb
 from holdfast_cli.output import count_text, parse_bytes
 from holdfast_cli.server import requirements
 from holdfast_cli.tools.dev import chaos as dev_chaos
@@ -30,7 +31,7 @@ EXAMPLES = """
 $ holdfast dev
 
 # Run your tests against a throwaway cluster
-$ holdfast dev -- go test ./...
+$ holdfast dev -- go test -count=1 ./...
 
 # The same while nodes are killed and paused, and shards are split
 $ holdfast dev --chaos -- pytest
@@ -124,6 +125,8 @@ def dev(
     requirements.check()
     if seed is not None and not has_chaos:
         raise click.UsageError("--seed plans the faults of --chaos: give that too")
+    if not command and "--" in click.get_current_context().meta.get(WORDS, ()):
+        raise click.UsageError("there is no command after --")
     program = dev_program.Program(command) if command else None
     is_throwaway = program is not None and folder is None
     with signals.raising_exit(), ExitStack() as stack:
@@ -146,14 +149,23 @@ def dev(
         chaos = _plan_chaos(seed, is_live=program is None) if has_chaos else None
         cluster = running.Run(folder, shape, is_throwaway, options.is_json, devices, broker, chaos, program)
         run(cluster.until_its_end())
+    _exit_like_the_command(cluster)
+
+
+def _exit_like_the_command(cluster: running.Run) -> None:
+    program = cluster.program
     if program is None:
         note("stopped")
-    elif program.status is None:
-        raise CommandError("interrupted before the command had started", 128 + cluster.ending_signal)
-    else:
-        if chaos:
-            note(chaos.summary())
-        click.get_current_context().exit(program.status)
+        return
+    if program.status is None:
+        note("interrupted before the command had started")
+    elif cluster.chaos:
+        note(cluster.chaos.summary())
+    if program.died_of_ctrl_c or (program.status is None and cluster.ending_signal == signal.SIGINT):
+        signals.die_of_ctrl_c()
+    click.get_current_context().exit(
+        128 + cluster.ending_signal if program.status is None else program.status
+    )
 
 
 def _check(shape: Shape, devices: int | None, *, has_broker: bool, has_chaos: bool) -> None:

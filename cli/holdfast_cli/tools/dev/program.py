@@ -30,13 +30,16 @@ class Program:
 
     Attributes:
         status: as a shell gives it, so 128 + N after signal N. None: it has not ended.
+        died_of_ctrl_c: SIGINT has ended it.
     """
 
     def __init__(self, words: Sequence[str]) -> None:
         """Raises CommandError if there is no such program."""
         if shutil.which(words[0], os.F_OK) is None:
-            raise CommandError(f"there is no program {words[0]!r} to run: check its name and PATH", NOT_FOUND)
+            advice = "check its name and PATH. For a line of shell, write -- sh -c 'LINE'"
+            raise CommandError(f"there is no program {words[0]!r} to run: {advice}", NOT_FOUND)
         self.status: int | None = None
+        self.died_of_ctrl_c = False
         self._words = words
         self._group = 0  # also the id of its first process
         self._status_if_cancelled = 0
@@ -87,6 +90,7 @@ class Program:
         _move_terminal(self._group, os.getpgrp())
         self._send(signal.SIGKILL)
         code = os.waitstatus_to_exitcode(how)
+        self.died_of_ctrl_c = code == -signal.SIGINT
         self.status = (code if code >= 0 else 128 - code) or self._status_if_cancelled
 
     def _send(self, number: int) -> None:

@@ -41,3 +41,9 @@ def handled_by(take: Callable[[int], None]) -> Iterator[None]:
         for number in numbers:
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_IGN)
+
+
+def die_of_ctrl_c() -> None:
+    """Ends this process by SIGINT. Only then does a shell also end the loop or script around it."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)

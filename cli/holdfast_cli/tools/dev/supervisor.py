@@ -123,22 +123,24 @@ class Supervisor:
     async def killed(self, node: int) -> AsyncIterator[None]:
         """Kills a node, and starts it again after the block."""
         self._keepers[node].cancel()
-        process = self._processes[node]
-        _send(process, signal.SIGKILL)
-        await process.wait()
+        self._signal([node], signal.SIGKILL)
+        await self._processes[node].wait()
         del self._processes[node]
         yield
         self._start(node)
 
-    @contextlib.asynccontextmanager
-    async def paused(self, node: int) -> AsyncIterator[None]:
-        """Freezes a node for the time of the block."""
-        process = self._processes[node]
-        _send(process, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            _send(process, signal.SIGCONT)
+    def pause(self, nodes: Iterable[int]) -> None:
+        """Freezes these nodes until `resume`."""
+        self._signal(nodes, signal.SIGSTOP)
+
+    def resume(self, nodes: Iterable[int]) -> None:
+        """Lets these nodes continue. It does nothing to one that is not paused."""
+        self._signal(nodes, signal.SIGCONT)
+
+    def _signal(self, nodes: Iterable[int], number: signal.Signals) -> None:
+        for node in self._processes.keys() & nodes:
+            with contextlib.suppress(ProcessLookupError):  # it has ended
+                self._processes[node].send_signal(number)
 
     # ---- one process --------------------------------------------------------------
 
@@ -232,17 +234,11 @@ class Supervisor:
 
     # ---- stopping -----------------------------------------------------------------
 
-    async def _end(self, nodes: Iterable[int], what: str) -> None:
+    async def _end(self, nodes: list[int], what: str) -> None:
         started = [self._processes[node] for node in nodes if node in self._processes]
-        for process in started:
-            _send(process, signal.SIGKILL if self._is_throwaway else signal.SIGTERM)
+        self._signal(nodes, signal.SIGKILL if self._is_throwaway else signal.SIGTERM)
         if killed := await children.reap(started, STOP_S, self._hurry):
             self._report(f"killing {what} that did not stop: pid {', '.join(str(p.pid) for p in killed)}")
-
-
-def _send(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):  # it has ended
-        process.send_signal(number)
 
 
 def _name(node: int) -> str:
