@@ -83,7 +83,7 @@ async def test_a_node_that_is_behind_starts_when_it_has_caught_up(
 
     moments = [began, *service.times("EXTEND_TIMEOUT_USEC="), *service.times("READY=1")]
     assert moments[-1] - began > (PATIENCE_S[Stage.LIMITED] if is_by_snapshot else 5)
-    assert max(later - earlier for earlier, later in itertools.pairwise(moments)) < 15
+    assert max(later - earlier for earlier, later in itertools.pairwise(moments)) < 10
     assert ("installed the leader's snapshot" in cluster.log_of(3)) == is_by_snapshot
     for node in cluster.others(3):
         node.kill()

@@ -137,6 +137,8 @@ class Replication:
         """False: the connection takes nothing now, and `tick` tries again."""
         journal, engine, node, previous = self._journal, self._engine, self._node, progress.next - 1
         taken = journal.from_index(progress.next, APPEND_BYTES_MAX, node.log_limits.append_entries)
+        if progress.phase is _PROBE and progress.match < progress.bulk_until:
+            taken = []  # on a slow link, the earlier entries are still on their way
         entries = tuple([(term, command) for command, _, term in taken])
         size, last = sum([len(command) for _, command in entries]), previous + len(entries)
         bulk = size >= node.log_limits.bulk_bytes or progress.match < progress.bulk_until
