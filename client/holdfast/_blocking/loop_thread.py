@@ -53,9 +53,9 @@ class LoopThread:
     """
 
     def __init__(self) -> None:
+        fork_guard.check_threads_allowed()
         self._is_green = green_threads.are_used()
         self.birth = fork_guard.OwnerProcess()
-        fork_locks.warn_of_uwsgi()
         self.turn = fork_locks.new_lock()
         self._loop = asyncio.SelectorEventLoop(_selector(self.turn, self._is_green))
         self._is_stopped = False

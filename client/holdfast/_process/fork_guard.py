@@ -6,18 +6,26 @@ on its parent's connections. So `OwnerProcess.check` refuses every call there.
 The child must not finalize such a client either: its tasks would write to the parent's sockets as they end,
 and remove them from the selector, which the two processes share. So the child keeps the clients' event loops,
 and with them all that waits there.
+
+A fork without Python's hooks copies the GIL as it is. If another thread holds it or waits for it, the child
+hangs before any of our code runs. So no client starts in a process that is known to fork in this way.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import weakref
 from typing import Any, Final
 
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
 _INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which connects in each process"
+
+# uWSGI runs Python's hooks only for workers, and only on request. These options make it fork other processes.
+_UWSGI_FORKS_OTHERS: Final = frozenset({"mule", "mules", "spooler", "daemonize2"})
+_UWSGI_FALSE: Final = (b"false", b"off", b"no", b"0")
 
 _process = os.getpid(), 0  # with its count; one value, as several threads may notice a fork together
 _loops: Final[weakref.WeakSet[asyncio.AbstractEventLoop]] = weakref.WeakSet()
@@ -65,6 +73,27 @@ def _forked(earlier: int) -> int:
     _inherited.update(_loops)
     _process = os.getpid(), earlier + 1
     return earlier + 1
+
+
+def check_threads_allowed() -> None:
+    """For whatever starts threads. Raises ClientUnusableError if this process will fork without hooks."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is not None and hasattr(uwsgi, "opt") and _will_fork_without_hooks(uwsgi):
+        message = (
+            "a client is used before uWSGI forks, so its workers could hang:"
+            " start uWSGI with --lazy-apps, or make no calls while the program is loaded"
+        )
+        raise ClientUnusableError(Reason.STOPPED, message)
+
+
+def _will_fork_without_hooks(uwsgi: Any) -> bool:
+    """Without a master, the process that loads the program forks the other workers and becomes the first."""
+    master = uwsgi.masterpid()
+    is_parent = os.getpid() == master if master else uwsgi.worker_id() == 0
+    forks_workers = bool(master) or uwsgi.numproc > 1
+    hooks = uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"false")
+    lacks_hooks = isinstance(hooks, bytes) and hooks.lower() in _UWSGI_FALSE
+    return is_parent and ((forks_workers and lacks_hooks) or not _UWSGI_FORKS_OTHERS.isdisjoint(uwsgi.opt))
 
 
 if hasattr(os, "register_at_fork"):

@@ -8,10 +8,8 @@ after its first call, which is when a server that has loaded the program forks i
 from __future__ import annotations
 
 import os
-import sys
 import threading
 import time
-import warnings
 import weakref
 from typing import Final
 
@@ -27,20 +25,6 @@ def new_lock() -> threading.RLock:
     lock = threading.RLock()
     _locks.add(weakref.ref(lock, _locks.discard))
     return lock
-
-
-def warn_of_uwsgi() -> None:
-    """For a thread that starts in uWSGI's master. If it waits for the GIL at a fork, the worker hangs."""
-    uwsgi = sys.modules.get("uwsgi")
-    if uwsgi is None or not hasattr(uwsgi, "opt") or uwsgi.worker_id() or uwsgi.mule_id():
-        return
-    if "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
-        warnings.warn(  # the log is seldom set up so early
-            "a client of Holdfast is used before uWSGI forks, so workers may hang:"
-            " start uWSGI with --py-call-uwsgi-fork-hooks or --lazy-apps",
-            RuntimeWarning,
-            stacklevel=1,
-        )
 
 
 def _acquire_all() -> None:

@@ -22,7 +22,7 @@ from concurrent.futures import Future
 from typing import Final
 from urllib.parse import urlsplit
 
-from holdfast._process import fork_locks
+from holdfast._process import fork_guard, fork_locks
 
 log = logging.getLogger("holdfast")
 
@@ -117,6 +117,7 @@ class Lookups:
     """See the module docstring."""
 
     def __init__(self) -> None:
+        fork_guard.check_threads_allowed()
         self._names: dict[str, _Name] = {}
 
     async def addresses(self, host: str, server: str = "") -> tuple[str, ...]:

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import ModuleType
 
+from holdfast._process import fork_guard
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions import records, search
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
@@ -32,7 +33,7 @@ __all__ = [
 _FOLLOWERS = {"sqlalchemy": "sqlalchemy_core", "sqlalchemy.orm": "sqlalchemy_orm", "django.db": "django_db"}
 _unobserved = tuple(_FOLLOWERS)
 _installed: dict[str, ModuleType] = {}
-_installing = threading.RLock()
+_installing: dict[int, threading.RLock] = {}  # by the count of forks: a parent's may be held for ever
 
 
 def observe() -> None:
@@ -44,7 +45,7 @@ def observe() -> None:
 
 def _install(library: str) -> None:
     global _unobserved  # noqa: PLW0603 - the hooks are those of the process
-    with _installing:
+    with _installing.setdefault(fork_guard.count(), threading.RLock()):
         if library not in _unobserved:
             return
         try:
