@@ -41,6 +41,17 @@ async def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster):
 
 
 @with_cluster()
+async def test_a_missing_namespace_of_locks_names_the_command_that_creates_it(cluster):
+    client = await cluster.client("locks")
+    for use in (Lock(client, "lock").hold().__aenter__, RateLimit(client, prefix="r/", limit=1, per=1).take):
+        with pytest.raises(
+            holdfast.RefusedError, match="`holdfast namespace create locks --noevict`"
+        ) as raised:
+            await use()
+        assert raised.value.reason is holdfast.Reason.UNKNOWN_NAMESPACE
+
+
+@with_cluster()
 async def test_limits_do_not_wait_for_a_cluster_that_is_known_to_be_down(cluster):
     """Their client would wait for ten minutes. They count again when it is back."""
     await cluster.create("locks", eviction="EVICTION_NOEVICT")

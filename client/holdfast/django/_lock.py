@@ -16,7 +16,7 @@ from holdfast.patterns._arguments import duration_ms
 from holdfast.patterns._locks.blocks import ThreadBlock
 from holdfast.patterns._locks.claims import Permits
 from holdfast.patterns._locks.holds import F, Hold
-from holdfast.patterns._locks.leases import Lease
+from holdfast.patterns._locks.leases import Lease, check_never_evicts
 from holdfast.patterns._outages.callers import caller_of, finished
 
 try:  # a program that came from Redis catches these
@@ -104,6 +104,7 @@ class Lock:
 
     def locked(self) -> bool:
         """Whether anybody holds it."""
+        self._client.run(check_never_evicts)
         return bool(self._client.get(self.name))
 
     def owned(self) -> bool:

@@ -17,7 +17,7 @@ from typing import Final
 from holdfast._shared import system
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.client import Client
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._errors import LeaseLostError, NamespaceEvictsError
 
 SAFE_SHARE: Final = 0.9
@@ -44,7 +44,14 @@ async def renew(client: Client, key: bytes, revision: int, ttl_ms: int) -> bool:
 
 async def check_never_evicts(client: Client) -> None:
     client._home.check()
-    if await client._backend.evicts(client.namespace, client.timeout_s):
+    try:
+        evicts = await client._backend.evicts(client.namespace, client.timeout_s)
+    except HoldfastError as problem:
+        if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+            raise
+        advice = f"create it with `holdfast namespace create {client.namespace} --noevict`"
+        raise error(problem.reason, f"{problem.message}: {advice}", field=problem.field) from None
+    if evicts:
         raise NamespaceEvictsError(
             f"namespace {client.namespace!r} evicts keys, so it could lose a lock or a count: connect to"
             " one made by `holdfast namespace create NAME --noevict`"
