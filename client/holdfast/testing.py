@@ -211,6 +211,13 @@ class FakeBackend:
         del group, within_s
         return False
 
+    def ping(self, group: int) -> asyncio.Event:
+        """See `Session.ping`."""
+        del group
+        answered = asyncio.Event()
+        answered.set()
+        return answered
+
     async def wait_for_cluster(self, timeout_s: float | None) -> None:
         """See `Session.wait_for_cluster`."""
 

@@ -18,7 +18,7 @@ import holdfast.admin
 from holdfast import HoldfastError, Mark, MarkKind
 from holdfast._admin.methods import Admin as Rpc
 from holdfast.patterns._outages import cluster as outages
-from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, Patience
 from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
@@ -105,7 +105,8 @@ class Users:
     async def _use_session(self, client: holdfast.Client, key: bytes, *, saves: bool) -> None:
         call = partial(client.put, key, "logged in") if saves else partial(client.get, key)
         with self.promise(SESSION, despite=ONE_NODE_FAILS):
-            answer = await outages.Cluster.of(client).attempt(key, call, CACHE_TIMEOUT_S, insists=True)
+            known = outages.Cluster.of(client)
+            answer = await known.attempt(key, call, CACHE_TIMEOUT_S, patience=Patience.INSIST)
             demand(answer is not None, f"it has given up {'saving' if saves else 'loading'} {key}")
 
     # ---- a script that sets namespaces up, and uses each step at once ----

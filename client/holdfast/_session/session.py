@@ -115,6 +115,7 @@ class Session:
         self._group_clocks = GroupClocks(wall_ahead_ms())
         self._tasks: set[asyncio.Task[Any]] = set()
         self._heard_ms: dict[tuple[int, bool], float] = {}  # by group, and whether it was a write
+        self._any_message = asyncio.Event()  # see `ping`
         self.streams = StreamPool(self.router, self.channels, self.spawn, self._make_stream)
         self._map_refresh = MapRefresh(self.streams, self.channels, self)
         self._retry_queue = RetryQueue(self._loop, self._route_all)
@@ -585,6 +586,19 @@ class Session:
         failed = sum(self.router.has_failed(node, now - within_s, now) for node in nodes)
         return 2 * failed > len(shard.replicas)
 
+    def ping(self, group: int) -> asyncio.Event:
+        """Pings all connected nodes, and dials the group's others. The next message sets the result."""
+        self._any_message.clear()
+        shard = self.map.group(group)
+        for replica in shard.replicas if shard else ():
+            self.streams.dial(replica.node, replica.address)
+        if shard is None or self._identity.is_behind_proxy(self.router.nodes()):
+            for address in self.streams.endpoints:
+                self.streams.open(address)
+        for stream in self.streams.ready():
+            stream.ping()
+        return self._any_message
+
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:
         """Those whose keys a consumer stores in a database. None: not known before the first connection."""
         return self._stored.get(namespace, ()) if self.has_connected else None
@@ -641,6 +655,7 @@ class Session:
         if not (self.has_connected or welcome.map.shards or welcome.restricted):
             raise ConnectionError("the node has no shard map yet")
         self.streams.add_ready(stream)
+        self._any_message.set()
         self.log.connected(stream.node, stream.address)
         if welcome.map.shards:
             self.learn_map(wire.shard_map(welcome.map))
@@ -772,6 +787,7 @@ class Session:
 
     def on_response_end(self) -> None:
         """Sends the retries that need no pause, still in the same turn of the event loop."""
+        self._any_message.set()
         self._retry_queue.flush()
 
     def on_unresponsive(self, stream: NodeStream, reads: list[Call]) -> list[Call]:

@@ -27,6 +27,7 @@ from holdfast.errors import InvalidError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, finished
+from holdfast.patterns._outages.shards import Patience
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -73,6 +74,7 @@ class Alias:
         if found is None:
             found = caller_of(self.client, blocks=blocks)
             found.cluster.invalidations.note_bound(self.options.near_cache_ms)
+            found.cluster.shards.pings_nodes = True
             self._callers[fork_guard.count(), blocks] = found
         return found
 
@@ -315,7 +317,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         """The keys that match a pattern of Redis. During an outage there are none."""
         found = []
         for operations, start, matches in self._searches(search, version):
-            names = await operations.scan(caller, start, matches) or {}
+            names = await operations.scan(caller, start, matches, Patience.NONE) or {}
             skipped = len(operations.store.prefix) + len(_encoded(self.make_key("", version)))
             found += [name[skipped:].decode(errors="replace") for name in names if names[name]]
         return found
@@ -327,7 +329,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         del itersize
         count, searches = 0, self._searches(pattern, version)
         for operations, start, matches in searches:
-            names = await operations.scan(caller, start, matches)
+            names = await operations.scan(caller, start, matches, Patience.ELECTION)
             if names is not None:
                 operations.protections.deleted_range(caller, start, matches)
                 await operations.delete(caller, names)

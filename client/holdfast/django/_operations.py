@@ -20,6 +20,7 @@ from holdfast.django._values import MISSING, NEVER_MS, data_of, dumped, dumps, l
 from holdfast.patterns._loading.loader import enclosing_keys
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
+from holdfast.patterns._outages.shards import Patience
 
 
 class Operations:
@@ -61,9 +62,11 @@ class Operations:
             return 0
         return reading.ttl_ms if 0 < reading.ttl_ms <= NEVER_MS else None
 
-    async def scan(self, caller: Caller, prefix: bytes, matches: Matches) -> dict[bytes, bool] | None:
+    async def scan(
+        self, caller: Caller, prefix: bytes, matches: Matches, patience: Patience
+    ) -> dict[bytes, bool] | None:
         """See `Store.scan`."""
-        found = await caller.run(self.store.scan(caller.cluster, prefix, matches))
+        found = await caller.run(self.store.scan(caller.cluster, prefix, matches, patience))
         if found is not None:
             for changes in self.transactions.known():
                 own = changes.by_key.items()
@@ -126,7 +129,8 @@ class Operations:
         """As Django's own backends do."""
         value, data, ttl_ms = await load.run()
         if data is not None and ttl_ms != 0:
-            revision = await caller.run(self.store.add(caller.cluster, load.key, data, ttl_ms))
+            add = self.store.add(caller.cluster, load.key, data, ttl_ms, is_of_read=True)
+            revision = await caller.run(add)
             if revision:
                 self.protections.loaded(caller, load.key, revision)
             if revision != 0:

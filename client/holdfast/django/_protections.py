@@ -16,6 +16,7 @@ from holdfast.django._store import Store, together
 from holdfast.patterns._outages.callers import Caller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._outages.shards import Patience
 from holdfast.patterns._transactions.records import INVALIDATIONS_MAX, Invalidation, Transaction, warn_once
 
 Matches = Callable[[bytes], object]
@@ -40,7 +41,8 @@ class Deletes:
         """Runs on the client's event loop."""
         keys, spared, scopes = set(self.keys), self.stored | self.locks, []
         for prefix, matches in self.ranges:
-            found = await store.scan(cluster, prefix, matches) if matches or spared else None
+            must_scan = matches or spared
+            found = await store.scan(cluster, prefix, matches, Patience.ELECTION) if must_scan else None
             if found is None:
                 scopes.append(Scope(prefix))
             else:

@@ -18,6 +18,7 @@ from holdfast.patterns._caching import caching
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._outages.shards import Patience
 from holdfast.types import Outcome, Reading
 
 SESSION: Final = "django.contrib.sessions.cache"  # how the keys of both engines begin
@@ -51,7 +52,7 @@ def _is_alive(seen: Reading) -> bool:
 class SessionCopies(Store):
     """For `cached_db`. The database has the session, so a miss is harmless."""
 
-    insists = True
+    patience = Patience.INSIST
 
     def __init__(self, prefix: bytes, options: Options) -> None:
         super().__init__(prefix, options)
@@ -60,7 +61,7 @@ class SessionCopies(Store):
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
-        return bool(await cluster.write(self.prefix, key, put, self.limit_s, insists=True))
+        return bool(await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience))
 
     async def fill(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         """The `set` after a miss. It waits for no election, and gives way to a save or a logout."""
@@ -76,7 +77,8 @@ class SessionCopies(Store):
 
     async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> int:
         put = partial(caching(cluster.client).put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
-        done = await cluster.write(self.prefix, key, put, self.limit_s, insists=self.confirms and may_raise)
+        patience = self.patience_of_delete(may_raise)
+        done = await cluster.write(self.prefix, key, put, self.limit_s, patience=patience)
         if done is None:
             return await super().delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=may_raise)
         return done.previous is not None and not done.previous.startswith(RESERVED)
@@ -94,16 +96,19 @@ class Sessions(SessionCopies):
     async def _read_again(self, cluster: Cluster, key: bytes) -> Reading | None:
         if cluster.invalidations.covers(key):
             return None
-        return await cluster.attempt(key, partial(latest, cluster.client, key), self.limit_s, insists=True)
+        read = partial(latest, cluster.client, key)
+        return await cluster.attempt(key, read, self.limit_s, patience=self.patience)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
-        revision = await cluster.attempt(key, put, self.limit_s, insists=True, raises_limits=True)
+        revision = await cluster.attempt(key, put, self.limit_s, patience=self.patience, raises_limits=True)
         if revision is None:
             raise not_saved()
         return bool(revision)
 
-    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> int:
-        if (revision := await super().add(cluster, key, data, ttl_ms)) is None:
+    async def add(
+        self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None, *, is_of_read: bool = False
+    ) -> int:
+        if (revision := await super().add(cluster, key, data, ttl_ms, is_of_read=is_of_read)) is None:
             raise not_saved()  # for False, Django would try 10,000 other keys
         return revision

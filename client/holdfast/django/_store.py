@@ -1,5 +1,6 @@
 """The operations of a cache on the cluster. All but `read` run on the client's event loop.
 
+- Every write waits for an election. Reads do not, and neither does storing what a read has loaded.
 - A `set` that fails leaves no old value: it is repeated as a delete.
 - `add`, `incr` and `touch` serve as locks and counters. If they fail, they report it and delete nothing.
 """
@@ -23,7 +24,7 @@ from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
-from holdfast.patterns._outages.shards import is_outage
+from holdfast.patterns._outages.shards import Patience, is_outage
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -34,7 +35,7 @@ PAGE_KEYS: Final = 500
 class Store:
     """The keys at one prefix. A `ttl_ms` of None means no expiry."""
 
-    insists = False  # writes wait for an election
+    patience = Patience.ELECTION  # of its writes
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
 
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
@@ -49,21 +50,30 @@ class Store:
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(caching(cluster.client).put, key, data, ttl_ms=ttl_ms)
-        return await cluster.write(self.prefix, key, put, self.limit_s) is not None
+        return await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience) is not None
 
     async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
         """How many keys are known to have existed. Raises InvalidationError."""
-        must_confirm = self.confirms and may_raise
-        return await cluster.invalidations.invalidate(scope, self.limit_s, must_confirm=must_confirm)
+        patience = self.patience_of_delete(may_raise)
+        return await cluster.invalidations.invalidate(scope, self.limit_s, patience)
+
+    def patience_of_delete(self, may_raise: bool) -> Patience:
+        return Patience.INSIST if self.confirms and may_raise else Patience.ELECTION
 
     async def remove(self, cluster: Cluster, key: bytes, revision: int) -> None:
         """Deletes a value unless it has been replaced. A revision of 0, or an outage, deletes any."""
         delete = partial(cluster.client.delete, key, if_revision=revision or None)
         with contextlib.suppress(ConditionFailedError):
-            await cluster.write(self.prefix, key, delete, self.limit_s)
+            await cluster.write(self.prefix, key, delete, self.limit_s, patience=self.patience)
 
-    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> int | None:
-        """The revision. 0: the key has a value. None: the cluster has not answered."""
+    async def add(
+        self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None, *, is_of_read: bool = False
+    ) -> int | None:
+        """The revision. 0: the key has a value. None: the cluster has not answered.
+
+        is_of_read: it stores what a read has loaded.
+        """
+        patience = Patience.NONE if is_of_read else self.patience
         client, is_abandoned = cluster.client, False
 
         async def add() -> int:
@@ -74,14 +84,15 @@ class Store:
 
         try:
             return await cluster.attempt(
-                key, add, self.limit_s, insists=self.insists, raises_limits=self.raises_limits
+                key, add, self.limit_s, patience=patience, raises_limits=self.raises_limits
             )
         finally:
             is_abandoned = True
 
     async def incr(self, cluster: Cluster, key: bytes, delta: Any) -> Any:
         """The new value. MISSING: there is none. None: the cluster has not answered."""
-        return await cluster.attempt(key, partial(_incr, cluster.client, key, delta), self.limit_s)
+        incr = partial(_incr, cluster.client, key, delta)
+        return await cluster.attempt(key, incr, self.limit_s, patience=self.patience)
 
     async def touch(self, cluster: Cluster, key: bytes, ttl_ms: int | None) -> bool:
         async def touch() -> bool:
@@ -93,7 +104,7 @@ class Store:
                     return True
             return False
 
-        return bool(await cluster.attempt(key, touch, self.limit_s, insists=self.insists))
+        return bool(await cluster.attempt(key, touch, self.limit_s, patience=self.patience))
 
     # ---- a `set` in two steps ----
 
@@ -104,20 +115,20 @@ class Store:
             marked = await put_if(cluster.client, key, LOADING, PLACEHOLDER_MS, lambda seen: not seen)
             return marked or (await latest(cluster.client, key)).revision
 
-        return await cluster.attempt(key, reserve, self.limit_s) or 0
+        return await cluster.attempt(key, reserve, self.limit_s, patience=self.patience) or 0
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
         """Stores a value. If the key has changed, it is unknown which is newer, so it is deleted."""
         put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
-            await cluster.write(self.prefix, key, put, self.limit_s, insists=self.insists)
+            await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience)
         except ConditionFailedError:
             await self.delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=False)
 
     # ---- ranges ----
 
     async def scan(
-        self, cluster: Cluster, prefix: bytes, matches: Callable[[bytes], object] | None
+        self, cluster: Cluster, prefix: bytes, matches: Callable[[bytes], object] | None, patience: Patience
     ) -> dict[bytes, bool] | None:
         """The keys, and whether each has a value. None: the cluster has not answered.
 
@@ -130,7 +141,7 @@ class Store:
             page = shards.start(
                 client.scan_page(prefix=prefix, from_=cursor, limit=PAGE_KEYS, keys_only=True)
             )
-            if not await shards.wait(prefix, page, self.limit_s, is_range=True):
+            if not await shards.wait(prefix, page, self.limit_s, is_range=True, patience=patience):
                 return None
             try:
                 listed, cursor, _ = page.result()

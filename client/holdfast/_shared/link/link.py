@@ -323,6 +323,14 @@ class Link(ABC):
             self._wake_up()
             self._start_checks(now)
 
+    def ping(self) -> None:
+        """As `probe`, but also while the node owes answers."""
+        if not self._in_flight:
+            self.probe()
+        elif self.ready and self.liveness.can_ping:
+            self._must_ping = True
+            self._wake_up()
+
     def _start_checks(self, now: float) -> None:
         if self._check_timer is None:
             self.liveness.start_checks(now)

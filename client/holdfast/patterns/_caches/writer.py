@@ -33,7 +33,7 @@ from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
-from holdfast.patterns._outages.shards import log
+from holdfast.patterns._outages.shards import Patience, log
 from holdfast.patterns._values import django_zone
 from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.unloaded import defaults
@@ -55,9 +55,8 @@ class Writer:
         await caller.call(partial(self._begin, caller, scope, must_confirm))
 
     def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[int]:
-        return caller.cluster.invalidations.invalidate(
-            scope, self._settings.limit_s, must_confirm=must_confirm
-        )
+        patience = Patience.INSIST if must_confirm else Patience.NONE
+        return caller.cluster.invalidations.invalidate(scope, self._settings.limit_s, patience)
 
     def _at_commit(self, caller: Caller, scope: Scope) -> Awaitable[None] | None:
         """It may run in any thread, so it does not wait as the caller that has registered it would."""

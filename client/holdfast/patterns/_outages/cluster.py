@@ -11,7 +11,7 @@ from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
-from holdfast.patterns._outages.shards import PAUSE_S, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, Patience, Shards, is_outage, log
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -124,19 +124,18 @@ class Cluster:
         operation: Callable[[], Coroutine[Any, Any, T]],
         limit_s: float,
         *,
-        insists: bool = False,
+        patience: Patience = Patience.NONE,
     ) -> T | None:
         """Runs an operation that replaces the key's value. If it fails or is late, the key is invalidated.
 
-        prefix: that of the key's cache. insists: wait for an election. Also raises ConditionFailedError.
+        prefix: that of the key's cache. Also raises ConditionFailedError.
         """
         shards, task, has_settled = self.shards, None, False
         try:
-            if not await self._may_write(key, limit_s, insists):
+            if not await self._may_write(key, limit_s, patience):
                 return None
             task = shards.start(operation())
-            has_ended = await shards.wait(key, task, limit_s, is_write=True)
-            if not (has_ended or (insists and await shards.insist(key, task))):
+            if not await shards.wait(key, task, limit_s, is_write=True, patience=patience):
                 return None
             result = task.result()
         except HoldfastError as problem:
@@ -159,7 +158,7 @@ class Cluster:
         operation: Callable[[], Coroutine[Any, Any, T]],
         limit_s: float,
         *,
-        insists: bool = False,
+        patience: Patience = Patience.NONE,
         raises_limits: bool = False,
     ) -> T | None:
         """As `write`, for locks and counters: it invalidates nothing, and may take effect late.
@@ -167,13 +166,13 @@ class Cluster:
         raises_limits: also raise the refusal of a namespace that is full or beyond its rate.
         """
         shards = self.shards
-        if not await self._may_write(key, limit_s, insists):
+        if not await self._may_write(key, limit_s, patience):
             return None
         task = shards.start(operation())
         task.add_done_callback(lambda _: self.invalidations.written(key))
-        has_ended = await shards.wait(key, task, limit_s, is_write=True)
+        has_ended = await shards.wait(key, task, limit_s, is_write=True, patience=patience)
         try:
-            return task.result() if has_ended or (insists and await shards.insist(key, task)) else None
+            return task.result() if has_ended else None
         except HoldfastError as problem:
             if not is_outage(problem) or (raises_limits and _names_limit(problem)):
                 raise
@@ -188,13 +187,16 @@ class Cluster:
         else:
             log.info("%r is not cached: %s", key, problem)
 
-    async def _may_write(self, key: bytes, limit_s: float, insists: bool) -> bool:
+    async def _may_write(self, key: bytes, limit_s: float, patience: Patience) -> bool:
         """Waits for an earlier invalidation of the key, which would undo the write."""
-        shards, until_ms = self.shards, elapsed_ms() + 1000 * (self.client.timeout_s if insists else limit_s)
-        while shards.may_return_soon(key) if insists else not shards.is_down(key, is_write=True):
+        began_ms = elapsed_ms()
+        while self.shards.may_wait(key, limit_s, patience, is_write=True):
             if not self.invalidations.covers(key):
                 return True
-            if elapsed_ms() > until_ms:
+            # No election helps if a shard that is up refuses the invalidation, as that of a mirror does.
+            is_refused = self.invalidations.is_repeated(key) and not self.shards.is_down(key)
+            is_patient = patience is Patience.INSIST or (patience is Patience.ELECTION and not is_refused)
+            if elapsed_ms() - began_ms > 1000 * (self.client.timeout_s if is_patient else limit_s):
                 break
             await asyncio.sleep(PAUSE_S / 10)
         return False

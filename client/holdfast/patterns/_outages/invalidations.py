@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.patterns._errors import InvalidationError
-from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Patience, Shards, is_outage, log
 
 KEPT_MAX: Final = 100_000  # keys; beyond that their whole prefix is invalidated
 AT_ONCE: Final = 1000
@@ -62,6 +62,10 @@ class Invalidations:
             return True
         return bool(self._ranges and key.startswith(tuple(self._ranges)))
 
+    def is_repeated(self, key: bytes) -> bool:
+        """Whether an invalidation of the key's shard, or of a range, has failed and is being repeated."""
+        return self._shards.group_of(key) in self._queues or _RANGES in self._queues
+
     def note_bound(self, bound_ms: int | None) -> None:
         """A cache reads with this bound. So its client must remember own writes for that long."""
         if bound_ms and bound_ms > self._longest_bound_ms:
@@ -86,14 +90,13 @@ class Invalidations:
 
     # ---- for callers ----
 
-    def invalidate(self, scope: Scope, limit_s: float, *, must_confirm: bool) -> asyncio.Future[int]:
+    def invalidate(self, scope: Scope, limit_s: float, patience: Patience) -> asyncio.Future[int]:
         """Deletes keys, also if the result is cancelled. Result: how many are known to have existed.
 
-        must_confirm: wait for an election, and raise InvalidationError unless the cluster confirms. Otherwise
-        an outage costs `limit_s` at most. In both cases what has failed is repeated.
+        What has failed is repeated. A caller that insists also gets InvalidationError then.
         """
         tasks = [
-            self._start(self._delete_part(group, batch, scope, limit_s, must_confirm), scope)
+            self._start(self._delete_part(group, batch, scope, limit_s, patience), scope)
             for group, batch in self._keep(scope).items()
         ]
 
@@ -150,16 +153,16 @@ class Invalidations:
         return task
 
     async def _delete_part(
-        self, group: int, batch: _Batch, scope: Scope, limit_s: float, must_confirm: bool
+        self, group: int, batch: _Batch, scope: Scope, limit_s: float, patience: Patience
     ) -> int:
         shards, key, is_range = self._shards, next(iter(batch)), group == _RANGES
-        if not must_confirm and shards.is_down(key, is_write=True):
+        must_confirm = patience is Patience.INSIST
+        if not (must_confirm or shards.may_wait(key, limit_s, patience, is_write=True)):
             self._repeat(group, batch)
             return 0
         attempt = self._start(self._first_attempt(group, batch), scope)
-        has_ended = await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range)
         problem = None
-        if has_ended or (must_confirm and await shards.insist(key, attempt)):
+        if await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range, patience=patience):
             problem = attempt.exception()
             if not (isinstance(problem, HoldfastError) and is_outage(problem)):
                 return int(attempt.result())

@@ -5,6 +5,9 @@ to bypass it would move its load to the database. A probe in the background ends
 waits for a shard that is known to be down. Silence counts only while the event loop runs: a process that is
 busy or suspended could not have heard an answer.
 
+An election looks like an outage, and so does a cluster that is frozen. Only pings tell them apart in time for
+a caller that must not wait for the second: during an election, the other nodes answer. See `Patience`.
+
 A namespace beyond its rate looks the same, until the probe is refused. It stays bypassed, but callers that
 insist are not turned away: their deletes pass, and their other calls get an error that names the limit.
 
@@ -14,6 +17,7 @@ Any thread may call `is_down` and `limit_s`. Everything else belongs to the clie
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 from collections.abc import Coroutine
 from functools import partial
@@ -33,6 +37,7 @@ CACHE_TIMEOUT_S: Final = 0.25
 LIMIT_S_MIN: Final = 0.01
 RECENT_MS: Final = 1000  # for this long after a shard went down, callers wait less for the next one
 TICK_S: Final = 0.01  # silence is measured in such steps; one that is late counts for two at most
+PING_SHARE: Final = 0.25  # of a caller's limit: then the nodes are pinged, and have the rest to answer
 NOTICED_S: Final = 0.5  # a node that failed this long before its shard went down is part of that outage
 PROBE_S: Final = 1.0
 PROBES_MAX: Final = 32  # at a time
@@ -49,9 +54,26 @@ def is_outage(problem: HoldfastError) -> bool:
     return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
 
 
+class Patience(enum.Enum):
+    """How long a caller waits for a shard that is down. The client's timeout ends every wait.
+
+    Attributes:
+        NONE: not at all.
+        ELECTION: until most of its nodes are known to be gone, or no node has answered, not even a ping,
+            for the caller's limit. It needs `Shards.pings_nodes`.
+        INSIST: until most of its nodes are known to be gone, and also if it is throttled. For calls that
+            raise if they fail.
+    """
+
+    NONE = enum.auto()
+    ELECTION = enum.auto()
+    INSIST = enum.auto()
+
+
 class _Outage(NamedTuple):
     since_ms: float
     probe: asyncio.Task[None]
+    is_of_mirror: bool  # it is too far behind its primary
 
 
 class _Silence(NamedTuple):
@@ -62,16 +84,26 @@ class _Silence(NamedTuple):
     limit_s: float
 
 
+async def _tick(at_most_s: float) -> float:
+    """Sleeps for one step. Returns the seconds that count as silence."""
+    began_ms = elapsed_ms()
+    await asyncio.sleep(min(TICK_S, at_most_s))
+    return min((elapsed_ms() - began_ms) / 1000, 2 * TICK_S)
+
+
 class Shards:
     """See the module docstring.
 
     Attributes:
         down: by group; 0 while the client has no shard map.
+        pings_nodes: whether to ping the nodes when a shard is silent. That may take further connections.
     """
 
     def __init__(self, client: Client) -> None:
         self.down: dict[int, _Outage] = {}
+        self.pings_nodes = False
         self._client = client
+        self._unanswered_s: float | None = None  # for how long no node has answered the pings; None: one has
         self._tasks: set[asyncio.Task[Any]] = set()
         self._probes = asyncio.Semaphore(PROBES_MAX)
         self._answering: set[int] = set()  # of those that are down: in their head start
@@ -124,15 +156,32 @@ class Shards:
         is_write: bool = False,
         is_range: bool = False,
         silent_s: float = 0,
+        patience: Patience = Patience.NONE,
     ) -> bool:
-        """Waits for an operation on the key until its shard is down. Returns whether it has ended.
+        """Waits for an operation until the key's shard is down, and then by `patience`. True: it has ended.
 
         silent_s: the part of the limit that the caller has spent already.
         """
         while not (task.done() or self.is_down(key, is_write=is_write)):
             silence = _Silence(None if is_range else self.group_of(key), is_write, self.limit_s(limit_s))
             await self._until_silent(key, task, silence, silent_s)
+        while not task.done() and self.may_wait(key, limit_s, patience, is_write=is_write):
+            # Many callers may wait, so they look often only while the pings are unanswered.
+            await asyncio.wait([task], timeout=PAUSE_S if self._unanswered_s is None else TICK_S)
         return task.done()
+
+    def may_wait(self, key: bytes, limit_s: float, patience: Patience, *, is_write: bool) -> bool:
+        """Whether a caller with this patience still waits for the key's shard."""
+        if not self.is_down(key, is_write=is_write):
+            return True
+        if patience is Patience.NONE or not self.may_return_soon(key):
+            return False
+        if patience is Patience.INSIST:
+            return True
+        group = self.group_of(key)
+        needs_no_election = group in self._throttled or self.down[group].is_of_mirror
+        is_any_node_alive = self._unanswered_s is None or self._unanswered_s < (1 - PING_SHARE) * limit_s
+        return is_any_node_alive and not needs_no_election
 
     async def _until_silent(
         self, key: bytes, task: asyncio.Future[Any], silence: _Silence, silent_s: float
@@ -155,21 +204,31 @@ class Shards:
 
     async def _watch(self, key: bytes, silence: _Silence, silent_s: float) -> None:
         """Ends when the shard is down, or no caller waits for it."""
+        must_ping = self.pings_nodes
         while self._waiting[silence] and not self.is_down(key, is_write=silence.is_write):
+            if must_ping and silent_s >= PING_SHARE * silence.limit_s:
+                must_ping = False
+                self._ping(key)
             if silent_s >= silence.limit_s:
                 self.lost(key, f"no answer within {silence.limit_s:.2g} s")
                 return
             began_ms = elapsed_ms()
-            await asyncio.sleep(min(TICK_S, silence.limit_s - silent_s))
-            silent_s += min((elapsed_ms() - began_ms) / 1000, 2 * TICK_S)
+            silent_s += await _tick(silence.limit_s - silent_s)
             if self._client._backend.heard_ms(silence.group, silence.is_write) >= began_ms:
-                silent_s = 0
+                silent_s, must_ping = 0, self.pings_nodes
 
-    async def insist(self, key: bytes, task: asyncio.Future[Any]) -> bool:
-        """Keeps waiting after `wait`, while an election can end the outage. Returns as `wait` does."""
-        while not task.done() and self.may_return_soon(key):
-            await asyncio.wait([task], timeout=PAUSE_S)
-        return task.done()
+    def _ping(self, key: bytes) -> None:
+        """One round at a time: any answer ends it, so until then there is nothing new to learn."""
+        if self._unanswered_s is None:
+            self._unanswered_s = 0
+            self.start_chore(self._count_until(self._client._backend.ping(self.group_of(key))))
+
+    async def _count_until(self, answered: asyncio.Event) -> None:
+        unanswered_s = 0.0
+        while not answered.is_set():
+            self._unanswered_s = unanswered_s
+            unanswered_s += await _tick(TICK_S)
+        self._unanswered_s = None
 
     def may_return_soon(self, key: bytes) -> bool:
         """Whether the shard is up or only throttled, or an election can still end its outage."""
@@ -187,7 +246,7 @@ class Shards:
     # ---- the beginning and the end of an outage ----
 
     def lost(self, key: bytes, why: object, how: dict[str, Any] | None = None) -> None:
-        """The key's shard has not answered. how: the read that ends the outage. Default: linearizable."""
+        """The key's shard has not answered. how: for a mirror that lags, the read that ends the outage."""
         group, now_ms = self.group_of(key), elapsed_ms()
         self._answering.discard(group)
         if group in self.down:
@@ -198,7 +257,7 @@ class Shards:
         self._recent_until_ms = now_ms + RECENT_MS
         probe = self.start_chore(self._probe(key, group, now_ms, how or {"level": Level.LINEARIZABLE}))
         probe.add_done_callback(lambda _: self._ended(group))
-        self.down[group] = _Outage(now_ms, probe)
+        self.down[group] = _Outage(now_ms, probe, is_of_mirror=how is not None)
 
     async def _probe(self, key: bytes, group: int, since_ms: float, how: dict[str, Any]) -> None:
         while group not in self._answering:

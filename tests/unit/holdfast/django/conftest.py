@@ -14,16 +14,21 @@ from holdfast.testing import FakeBackend, FakeBlockingClient
 
 
 class Failing(FakeBackend):
-    """Refuses everything while `is_down`. Writes wait for `gate`, if there is one."""
+    """Refuses everything while `is_down`. With a `gate`, it freezes at a write until that is set."""
 
     is_down = False
+    is_frozen = False
     gate = None
 
     def is_cut_off(self, group, within_s):
         return self.is_down
 
+    def ping(self, group):
+        return self.gate or super().ping(group)
+
     async def _carry_out(self, namespace, operation, level):
-        if self.gate and not level:
+        if self.gate and (self.is_frozen or not level):
+            self.is_frozen = True
             await self.gate.wait()
         if self.is_down:
             raise error(Reason.NO_QUORUM, "the shard is down")

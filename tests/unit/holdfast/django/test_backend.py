@@ -10,7 +10,7 @@ from decimal import Decimal
 import pytest
 from django.core.cache import CacheKeyWarning
 from django.core.exceptions import ImproperlyConfigured
-from holdfast import Outcome
+from holdfast import Outcome, Reason
 from holdfast.django import HoldfastCache
 from holdfast.patterns import InvalidationError, bypass
 from holdfast.patterns._outages import invalidations
@@ -227,6 +227,17 @@ def test_a_pending_delete_does_not_undo_a_later_write(site, cache, monkeypatch, 
     assert getattr(cache, method)("k", "new")
     site.returns()
     assert cache.get("k") == "new"
+
+
+def test_a_write_does_not_wait_long_for_a_delete_that_is_refused(site):
+    """As in a mirror. Its client would wait for ten minutes."""
+    cache = site.cache({"CACHE_TIMEOUT": 0.01})
+    site.client._client.timeout_s = 600
+    site.client.fail_next("delete", Reason.READ_ONLY, times=10**6)
+    cache.delete("k")
+
+    assert not cache.add("k", 1)
+    site.backend.injections["delete"].clear()
 
 
 def test_a_late_add_gives_its_lock_back(site, cache):
