@@ -85,6 +85,8 @@ def summarize(dialect, results):
             *causes.most_common(),
         ):
             print(f"  {count:6} {count / max(counts[what], 1):6.1%} {'  ' * (cause in causes)}{cause}")
+    refused, valid = counts["valid writes refused"], counts["valid writes"]
+    print(f"  {refused:6} {refused / max(valid, 1):6.1%} of {valid} valid writes were refused")
     return bool(failed)
 
 

@@ -42,8 +42,8 @@ class Type(NamedTuple):
 
     Attributes:
         fitting: values that it holds unchanged.
-        misfits: values that SQL rejects, or changes without a word.
-        rounded: values that only lose digits.
+        misfits: values that SQL rejects, or misreads without a word.
+        rounded: values that lose digits, or that the type converts.
         python: what the driver loads, if that is the type of `fitting`. Only these go through `Cached`.
     """
 
@@ -172,17 +172,17 @@ _POSTGRESQL = (
     Type("daterange", ("[2030-01-01,2030-02-01)",), ("[2030-01-01 12:00,)",)),
     Type("tstzrange", ("[2030-01-01T00:00:00Z,)",), ("[2030-01-01T00:00:00,)",)),
     Type("int8multirange", ("{}", "{[1,3),[7,9)}"), ("x",)),
-    Type("point", ("(1.5,-2)",), ("(0.12345678901234567891,0)",)),
+    Type("point", ("(1.5,-2)",), (), ("(0.12345678901234567891,0)",)),
     Type("line", ("{1,-1,0}",), ("x",)),
     Type("lseg", ("[(0,0),(1,1)]",), ("x",)),
     Type("path", ("[(0,0),(1,1),(2,0)]",), ("x",)),
     Type("polygon", ("((0,0),(1,1),(2,0))",), ("x",)),
     Type("circle", ("<(1,2),3>",), ("x",)),
-    Type("tsvector", ("'a':1 'cat':2", "fat rat"), ("a:20000",)),
+    Type("tsvector", ("'a':1 'cat':2", "fat rat"), (), ("a:20000",)),
     Type("tsquery", ("fat & !rat",), ("& &",)),
     Type("jsonpath", ('$."a"[0]',), ("$$$",)),
     Type("pg_lsn", ("16/B374D848",), ("x",)),
-    Type("oid", (0, 2**32 - 1), (-1,)),
+    Type("oid", (0, 2**32 - 1), (), (-1,)),
 )
 _WITHOUT_ARRAYS = (Type("box", ("(2,2),(0,0)",), ("x",)), Type("jsonb", ([1, "a"], "text", 7, False)))
 _SQLITE = (
@@ -216,6 +216,11 @@ KEY_TYPES = {
     ),
 }
 MOMENT = Type("timestamptz", tuple(datetime.combine(day, time(12), UTC) for day in DAYS), python=datetime)
+STAMP = {
+    POSTGRESQL: Type("timestamptz", (datetime(2001, 1, 1, tzinfo=UTC),), python=datetime),
+    SQLITE: Type("text", ("2001-01-01 00:00:00",), python=str),
+}
+"""What a program writes where a trigger puts the present time."""
 
 
 def types_of(dialect, rng) -> list[Type]:

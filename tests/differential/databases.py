@@ -37,6 +37,15 @@ class Database:
         query = f"SELECT {', '.join(row.table.filled)} FROM {row.table} WHERE {row.table.where(row.number)}"
         return self.connection.execute(query).fetchone()
 
+    def try_inserts(self, table):
+        """Raises if one gets an id that is taken. There are more of them than the small keys reach."""
+        self.connection.execute("BEGIN")
+        try:
+            for _ in range(12):
+                self.connection.execute(f"INSERT INTO {table} (sold) VALUES (0)")
+        finally:
+            self.connection.execute("ROLLBACK")
+
     def rehearse(self, program) -> list[dict[Row, tuple]]:
         """Runs the program as SQL, and takes it back. Returns the rows before each step."""
         self.connection.execute(self.BEGIN)

@@ -12,7 +12,7 @@ from tests.differential.schemas import UNSAFE
 CAUSES = {
     "misfit": r"column c\d|invalid|overflow|malformed|syntax error|bit string|domain|range|unicode",
     "misspelling": "no field.* but shortNote",
-    "missing field": "column note .*emptied",
+    "missing field": "column note .*has no field",
     "check": "check constraint",
     "not null": "not.null constraint",
     "unique": "unique constraint",
@@ -21,10 +21,9 @@ CAUSES = {
     "policy": "policy",
     "rejecting trigger": "a bad note",
     "skipping trigger": "trigger",
-    "changing-triggers": "--accept changing-triggers",
     # SQL takes these writes.
     "counter not in the cache": "increment|count",
-    "changes that need each other": "unique constraint|foreign key|would also",
+    "changes that need each other": "unique constraint|foreign key|would also|earlier removal",
 }
 """What the reason of a refusal must say."""
 COUNTER, TANGLE = list(CAUSES)[-2:]
@@ -98,6 +97,8 @@ class Judge:
         if written_at not in self._judged:
             self._judged.add(written_at)
             result.counts["awaited writes"] += 1
+            result.counts["valid writes"] += not write.flaw
+            result.counts["valid writes refused"] += bool(refusal) and not write.flaw
             if refusal:
                 result.refused_writes[cause or "no cause"] += 1
         return cause

@@ -44,7 +44,7 @@ def mapping_of(table):
     if table.form == "fields":
         fields[fields.index("note")] = "note=about.short_note"
     return Mapping(
-        table.name, sources=fields_of(fields), rounds="round" in table.traits,
+        table.name, sources=fields_of(fields),
         only_updates="update only" in table.traits, accepts=tuple(sorted(table.accepts)),
     )  # fmt: skip
 
@@ -159,6 +159,16 @@ class Player:
             await cache.remove(_name(step.row))
         else:
             await self._client.remove(self._key(step.row))
+
+    # ---- the application's own statements ----
+
+    async def direct(self, step):
+        self._result.counts["direct writes"] += 1
+        await asyncio.to_thread(self._database.connection.execute, step.sql)
+
+    async def insert_with_new_ids(self, step):
+        self._result.counts["tables with a sequence"] += 1
+        await asyncio.to_thread(self._database.try_inserts, step.row.table)
 
     # ---- what must not show in the tables ----
 

@@ -1,7 +1,8 @@
 """Generates programs. Each write has its statement in SQL, and says whether it must be refused.
 
 A program first writes at full speed, and repairs each wrong write. After the queues have drained, it makes
-wrong writes that stay. So it is known exactly what each of these must leave in the tables.
+wrong writes that stay. So it is known exactly what each of these must leave in the tables. Then the
+application changes those tables directly, so that the writes would pass: they must not come back.
 """
 
 from __future__ import annotations
@@ -9,9 +10,12 @@ from __future__ import annotations
 import random
 from collections import defaultdict
 from dataclasses import dataclass, field
+from datetime import datetime, time, timedelta
+from decimal import Decimal
 from typing import NamedTuple
 
 from tests.differential import schemas
+from tests.differential.columns import POSTGRESQL
 from tests.differential.schemas import ROWS, Table
 
 WRITES = ("put", "resave", "increment", "remove")
@@ -81,12 +85,34 @@ class Program:
             table.accepts.discard("cascades")  # a part of that risk is to lose a child whose move was refused
         if rng.random() < 0.5:
             self._end_wrongly()
+        for table in (each for each in self.jobs if "sequence" in each.traits):
+            self._add("insert_with_new_ids", Row(table, 0))
 
     def _end_wrongly(self):
         for earlier in (self._removed, self._flawed, self._tangled, self._ever_holders):
             earlier.clear()
+        first = len(self.steps)
         if self._rng.random() > 0.3 or not self._remove_a_parent():
             self._leave_flaws()
+        self._add("drain")
+        if refused := [step for step in self.steps[first:] if step.flaw]:
+            self._write_directly(refused)
+
+    def _write_directly(self, refused):
+        """Most causes of the refusals go. The jobs start again, and have time for another try."""
+        for step in refused:
+            table = step.row.table
+            note = "NULL" if step.flaw == "missing field" else "'direct'"
+            if step.flaw != "has children":
+                self._add(
+                    "direct", step.row, sql=f"UPDATE {table} SET stock = 40, code = NULL, note = {note}"
+                )
+            for child in (it for it in self.jobs if it.parent is table and step.flaw == "has children"):
+                orphaned = ", ".join(f"{name} = NULL" for name in child.references)
+                sql = f"DELETE FROM {child}" if child.form == "join" else f"UPDATE {child} SET {orphaned}"
+                self._add("direct", Row(child, 0), sql=sql)
+            self._add("restart_job", step.row)
+        self._add("pause", values={"seconds": 0.5})
         self._add("drain")
 
     def __str__(self):
@@ -107,6 +133,9 @@ class Program:
                 self._first.add(row)
                 values = self._choose_values(row, self._rng.choice(parents))
                 self.setup.append(row.table.insert(row.number, values | {"stock": 10}))
+        for table in (it for it in self.tables if "sequence" in it.traits and it.dialect == POSTGRESQL):
+            highest = f"(SELECT max(k0) FROM {table} WHERE k0 BETWEEN 1 AND 1000)"
+            self.setup.append(f"SELECT setval(pg_get_serial_sequence('{table}', 'k0'), {highest})")
 
     # ---- ordinary steps ----
 
@@ -216,7 +245,10 @@ class Program:
         """Valid ones, which the row has from now on."""
         table, rng, values = row.table, self._rng, {}
         for name, kind in table.filled.items():
-            fitting = kind.fitting + kind.rounded * ("round" in table.traits and table.form == "fields")
+            if table.form == "fields" and name in table.defaults and (row.number + int(name[1:])) % 3 == 0:
+                continue  # this row always leaves it to the default
+            can_round = table.form == "fields" or kind.python in (Decimal, datetime, time, timedelta)
+            fitting = kind.fitting + kind.rounded * can_round
             values[name] = None if name != "value" and rng.random() < 0.15 else rng.choice(fitting)
         if table.form == "counter":
             values["value"] = rng.choice((0, 500, 1000))
@@ -226,7 +258,7 @@ class Program:
         if "note" in values:
             is_old = row in self._first
             code = rng.choice([each for each in range(4 * ROWS) if each not in self._other_codes(row)])
-            note = f"{'Note' if 'changing-triggers' in table.accepts else 'note'} {len(self.steps)}"
+            note = f"{'Note' if 'changing trigger' in table.traits else 'note'} {len(self.steps)}"
             values |= {"note": note, "code": code, "sold": rng.randint(-5, 10 * is_old)}
             if "unique" in table.traits:
                 self._ever_holders[table, code].add(row)
@@ -269,22 +301,22 @@ class Program:
         table = row.table
         by_trait = {
             "check": {"sold": 11}, "rejecting trigger": {"note": "rejected"}, "policy": {"note": "foreign"},
-            "skipping trigger": {"note": "skipped"}, "changing-triggers": {"note": "LOUD"},
+            "skipping trigger": {"note": "skipped"},
         }  # fmt: skip
-        found = [each for each in by_trait.items() if each[0] in table.traits - table.accepts]
+        found = [each for each in by_trait.items() if each[0] in table.traits]
         if "note" in table.filled:
             found.append(("not null", {"sold": None}))
         if table.form == "fields":
             found.append(("misspelling", {}))
             for name, kind in table.filled.items():
-                if wrong := kind.misfits + kind.rounded * ("round" not in table.traits):
-                    found.append(("misfit", {name: self._rng.choice(wrong)}))
+                if kind.misfits:
+                    found.append(("misfit", {name: self._rng.choice(kind.misfits)}))
         return found
 
     def _put_flaw(self, row, flaws, statement):
         flaw, changes = self._rng.choice(flaws)
         values = self._rows[row] | changes
-        is_for_sql = flaw not in ("misfit", "misspelling", "missing field", "changing-triggers")
+        is_for_sql = flaw not in ("misfit", "misspelling", "missing field")
         self._add("put", row, values, statement(row.number, values) if is_for_sql else "", flaw)
 
     def _leave_flaws(self):

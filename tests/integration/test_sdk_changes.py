@@ -424,8 +424,8 @@ def test_a_load_waits_for_the_change_that_is_queued(client, change):
     assert loaded == [table["1"]]
 
 
-def test_a_key_whose_row_was_refused_is_not_loaded(client):
-    """The error has the reason of the database. A new write ends it."""
+def test_a_key_whose_write_was_refused_is_loaded_but_not_cached(client):
+    """An operator may still have the write tried again."""
     storing(client, "o/")
     cache = BlockingCached(
         client, prefix="o/", ttl=60, load=lambda key: "old", write_behind=True, cache_timeout=30
@@ -435,8 +435,7 @@ def test_a_key_whose_row_was_refused_is_not_loaded(client):
     assert cache.get(1) == "bad"
     cache.invalidate(1)
 
-    with pytest.raises(NotStoredError, match="too long"):
-        cache.get(1)
+    assert (cache.get(1), client.get("o/1").value) == ("old", None)
     cache.set(1, "good")
     assert cache.get(1) == "good"
 

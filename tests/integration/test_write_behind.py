@@ -14,11 +14,11 @@ import pytest
 from click.testing import CliRunner
 from holdfast import HoldfastError, Reason, Step
 from holdfast._admin.jobs import Jobs
-from holdfast.patterns import BlockingCached
+from holdfast.patterns import BlockingCached, NotStoredError
+from holdfast.patterns._caching import caching
 from holdfast_cli.app import root
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import Run, StoppedError
-from holdfast_worker.write_behind import delivery
 from holdfast_worker.write_behind import job as write_behind
 
 from tests import warm
@@ -389,23 +389,139 @@ def test_a_removal_waits_for_a_job_that_has_never_run_or_is_of_another_cluster(s
         client.changes.wait("p/b")
 
 
-def test_a_counter_that_the_cache_has_lost_never_overwrites_its_row(site):
-    """Also not after `discard`. A put repairs it."""
+def test_a_counter_that_the_cache_has_lost_is_added_to_its_row(site):
+    """And the key gets the sum, from which the next increment continues."""
+    with site.client("likes") as client:
+        site.run("write-behind create likes -n likes --table likes --value n:integer --create-table")
+        stored(client, "k", "500")
+        client.delete("k")
+        client.increment("k", 2, ttl_ms=600_000)
+        client.changes.wait("k")
+        assert (site.sql("SELECT n FROM likes"), client.get("k").ttl_ms > 0) == ([(502,)], True)
+        assert client.increment("k").value == 503
+
+
+def test_a_counter_that_the_cache_has_lost_twice_never_overwrites_its_row(site):
+    """Nor does a later increment bring the refused one back. `discard` or a put repairs it."""
     with site.client("views") as client:
         site.run("write-behind create views -n views --table views --value n:integer --create-table")
         client.increment("k", 500)
         client.changes.wait("k")
+        site.run("job pause views --wait 30s")
         client.delete("k")
+        client.increment("k")
+        client.delete("k")
+        site.run("job resume views")
         for _ in range(2):
-            client.increment("k")
             with pytest.raises(HoldfastError, match="put the right sum"):
                 client.changes.wait("k")
-            site.run("write-behind discard views k")
+            client.increment("k")
         assert site.sql("SELECT n FROM views") == [(500,)]
         client.put("k", "502")
         client.increment("k")
         client.changes.wait("k")
     assert site.sql("SELECT n FROM views") == [(503,)]
+
+
+def restart(site, client, name, key):
+    """Returns when the job has started again, and has gone through all that is set aside."""
+    site.run(f"job pause {name} --wait 30s")
+    site.run(f"job resume {name}")
+    eventually(lambda: "retried" in (site.run(f"job show {name}")["progress"] or {}).get("details", ()), name)
+    stored(client, key, "later")
+
+
+def test_a_refused_write_is_invalidated_and_comes_back_only_on_request(site):
+    """Readers get the row, which the application has changed meanwhile."""
+    site.sql("CREATE TABLE final (key TEXT PRIMARY KEY, value TEXT UNIQUE)")
+    site.sql("INSERT INTO final VALUES ('a', 'taken'), ('b', 'old')")
+
+    def load(key) -> str:
+        return site.sql(f"SELECT value FROM final WHERE key = '{key}'")[0][0]
+
+    with site.client("final") as client:
+        site.run("write-behind create final -n final --prefix p/ --table final")
+        cache = BlockingCached(client, prefix="p/", load=load, ttl=600, write_behind=True, cache_timeout=30)
+        with pytest.raises(NotStoredError, match="UNIQUE"):
+            cache.set("b", "taken", wait=True)
+        assert cache.get("b") == "old"
+        site.sql("UPDATE final SET value = 'newer ' || key")
+        restart(site, client, "final", "p/c")
+        assert cache.get("b") == "newer b"
+        assert site.run("write-behind retry final") == {"stored": 1, "refused": 0}
+        assert cache.get("b") == "taken"
+
+
+def test_a_refused_removal_does_not_come_back_with_a_later_write(site):
+    """That write inherits it, also while the job does not run."""
+    site.sql("CREATE TABLE stays (key TEXT PRIMARY KEY, value TEXT, other INT)")
+    site.sql("CREATE TABLE needs (key TEXT REFERENCES stays)")
+    site.sql("INSERT INTO stays VALUES ('k', 'old', 1)")
+    site.sql("INSERT INTO needs VALUES ('k')")
+    with site.client("stays") as client:
+        site.run("write-behind create stays -n stays --table stays")
+        with pytest.raises(HoldfastError, match="FOREIGN KEY"):
+            client.changes.wait("k", client.remove("k").revision)
+        site.run("job pause stays --wait 30s")
+        site.sql("DELETE FROM needs")
+        client.put("k", "new")
+        site.run("job resume stays")
+        with pytest.raises(HoldfastError, match="earlier removal"):
+            client.changes.wait("k")
+        assert site.sql("SELECT * FROM stays") == [("k", "old", 1)]
+        assert site.run("write-behind retry stays") == {"stored": 1, "refused": 0}
+    assert site.sql("SELECT * FROM stays") == [("k", "new", None)]
+
+
+def test_a_key_that_differs_from_its_row_is_invalidated_only_if_it_can_be_loaded_whole(site):
+    """The others stay, and `job show` names them beside the options of the job."""
+    site.sql("CREATE TABLE lower (key TEXT PRIMARY KEY, name TEXT)")
+    body = "UPDATE lower SET name = lower(name) WHERE key = new.key"
+    site.sql(f"CREATE TRIGGER lowers AFTER INSERT ON lower BEGIN {body}; END")
+    with site.client("lower") as client:
+        site.run("write-behind create lower -n lower --table lower --column name")
+        client.put("lasting", '{"name": "A"}')
+        values = {"same": {"name": "a"}, "whole": {"name": "A"}, "wider": {"name": "A", "age": 7}}
+        for key, value in values.items():
+            client.put(key, json.dumps(value), ttl_ms=600_000)
+        for key in ("lasting", *values):
+            client.changes.wait(key)
+        assert [item.key for item in client.scan()] == [b"lasting", b"same", b"wider"]
+
+    def shown():
+        return CliRunner().invoke(root, f"--endpoints {site.cluster.endpoints} job show lower").output
+
+    eventually(lambda: "wider from its row in column name" in shown(), "the job reports the difference")
+    assert "lasting from its row" in shown()
+    assert shown().partition("settings")[2].split() == ["table", "=", '"lower"', "column", "=", '["name"]']
+
+
+def test_a_wait_does_not_vouch_for_a_write_that_left_the_cache_before_the_job(site):
+    """A later write or removal of the key is vouched for."""
+    with site.client("before") as client:
+        for key in "abc":
+            client.put(key, "early")
+            client.delete(key)
+        site.run("write-behind create before -n before --table before --create-table")
+        with pytest.raises(HoldfastError, match="began later"):
+            client.changes.wait("a")
+        client.changes.wait("b", client.remove("b").revision)
+        stored(client, "c", "late")
+        client.delete("c")
+        for key in "bc":
+            client.changes.wait(key)
+
+
+def test_a_removal_needs_no_word_from_a_job_without_changes(site):
+    """An idle job writes no notes, and neither does a paused one."""
+    create = family(site, "quiet")
+    with site.client("quiet") as client:
+        for job in "pc":
+            site.run(create.format(job))
+        stored(client, "p/a", "a")
+        site.run("job pause quiet/c --wait 30s")
+        client.changes.wait("p/a", client.remove("p/a").revision)
+    assert site.sql("SELECT * FROM quiet_p") == []
 
 
 def in_this_process(site, name, act):
@@ -444,10 +560,30 @@ def test_a_recovered_cluster_stops_the_job(site):
     in_this_process(site, "recovered", act)
 
 
-def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site, monkeypatch):
-    """The parent is written only when the child is set aside. Many refused rows make their own tries rare."""
-    monkeypatch.setattr(delivery, "RETRY_S_MIN", 600)
-    monkeypatch.setattr(delivery, "RETRY_S_MAX", 600)
+def test_an_idle_job_leaves_the_database_alone(site):
+    """Also with a refused write, and while its shard has other writes. The next change wakes it."""
+
+    async def act(run):
+        client, job, calls, rounds = run.client, write_behind.WriteBehind(run), [], asyncio.Queue()
+        call, on_round = job._storing.call, job._on_round
+        job._storing.call = lambda function: calls.append(function) or call(function)
+        job._on_round = lambda ended: rounds.put_nowait(ended) or on_round(ended)
+        await client.put("refused", "\0")
+        async with running(job):
+            while not job._delivery._is_idle:
+                await rounds.get()
+            calls.clear()
+            for _ in range(8):
+                await caching(client).put("other", "v")
+                await rounds.get()
+            assert calls == []
+            await client.changes.wait("k", (await client.put("k", "v")).revision)
+
+    in_this_process(site, "idle", act)
+
+
+def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
+    """The parent is written only when the child is set aside."""
     site.sql("CREATE TABLE late (key TEXT PRIMARY KEY, value TEXT REFERENCES late)")
 
     async def act(run):
@@ -476,7 +612,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
         await client.put("k", "older")
         job = write_behind.WriteBehind(run)
         take, hand_in = job._changes.take, job._hand_in
-        await client.changes.confirm(await take(run.job.consumer), {b"k": "refused once"})
+        await client.changes.confirm(await take(run.job.consumer), {b"k": "not yet: refused once"})
 
         async def take_and_write(*arguments, **options):
             page = await take(*arguments, **options)

@@ -11,6 +11,7 @@ import pytest
 from holdfast._admin.jobs import Jobs
 from holdfast_worker.procedures import Tracker, UnfinishedError
 from holdfast_worker.write_behind import refusals
+from holdfast_worker.write_behind.order import RETRIED
 
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.test_write_behind_copies import Region
@@ -33,6 +34,7 @@ from holdfast_worker.run import StoppedError
 from holdfast_worker.write_behind.copies.claim import Claim
 from holdfast_worker.write_behind.copies.comparing import Comparison
 from holdfast_worker.write_behind.delivery import Delivery
+from holdfast_worker.write_behind.order import RETRIED
 
 stopped = set()
 
@@ -71,7 +73,7 @@ stop("copy", Claim, "handle", before_confirmation)
 stop("end", Claim, "save", after_last_notes)
 
 async def try_late(self, changes, stages, original=Delivery._try):
-    if any(each.key == b"raced" and each.refusal[:7] not in ("", "not yet") for each in changes):
+    if any(each.key == b"raced" and each.refusal == RETRIED for each in changes):
         pathlib.Path(HOME, "trying").touch()
         while (await self._changes.take(self._consumer, refused=True)).changes:
             await asyncio.sleep(0.01)
@@ -188,9 +190,14 @@ def refuse(region, name, key):
 
 
 def test_a_try_that_is_under_way_does_not_store_a_discarded_write(restored):
-    """The discard waits until the job has stopped."""
+    """The discard waits until the job has stopped. Here another worker has refused the write meanwhile."""
     refuse(restored, "race", "raced")
-    eventually((restored.home / "trying").exists, "the job has taken the write again")
+    with restored.client("race") as client:
+        client.changes.confirm(client.changes.take("write-behind.race", refused=True), {b"raced": RETRIED})
+        restored("job pause race --wait 30s")
+        restored("job resume race")
+        eventually((restored.home / "trying").exists, "the job has taken the write again")
+        client.changes.confirm(client.changes.take("write-behind.race", refused=True), {b"raced": "no"})
     restored.sql("INSERT INTO race_parents VALUES ('later')")
     assert "discarded 1 write" in restored("write-behind discard race raced")
     restored.write("race", next="later")

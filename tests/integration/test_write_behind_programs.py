@@ -370,6 +370,58 @@ def test_defaults_are_written_if_the_loader_fills_every_field(database, kind):
 
 
 @sqlite
+@members
+@pytest.mark.parametrize("read", [(), ("plain",), ("k",), ("plain", "k")])
+def test_a_default_is_written_whatever_the_process_has_read(database, kind, read):
+    """The row `plain` has nothing but defaults."""
+    program = Members(database, kind)
+    database(f"INSERT INTO t VALUES ('plain', 'Bob', false, '[]', '{ID}')")
+    database.run((cache := program.process()).get_many(read))
+    assert program.save(cache, "k", kind(name="Ann", admin=False, tags=[], token=ID)) == ""
+    assert program.row("k") == {"name": "Ann", "admin": False, "tags": [], "token": ID}
+
+
+@sqlite
+def test_a_loader_that_fails_neither_stops_a_write_nor_opens_the_breaker(database):
+    """Many raise for a key that has no row yet."""
+    program = Members(database, Member)
+    cache = program.process()
+    assert [program.save(cache, f"new {number}", Member("Dan")) for number in range(9)] == [""] * 9
+    assert database.run(cache.get("k")).name == "Ann"
+
+
+@both
+def test_a_default_that_the_loader_gives_for_null_is_written(database):
+    """As by `tags or []`."""
+    database("CREATE TABLE t (key text PRIMARY KEY, tags json)", "INSERT INTO t VALUES ('k', NULL)")
+    program = Program(database, ["tags"])
+    cache = program.cache(Member, lambda _: Member("Ann", tags=[]))
+    assert program.save(cache, "k", database.run(cache.get("k"))) == ""
+    assert database("SELECT CAST(tags AS text) FROM t") == [("[]",)]
+
+
+@dataclass
+class Note:
+    value: str
+    at: str = field(default_factory=lambda: "the present time")
+
+
+@sqlite
+def test_a_timestamp_that_its_trigger_has_set_since_the_load_refuses_no_write(database):
+    """The second save comes before the first has invalidated the key."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text, at text DEFAULT CURRENT_TIMESTAMP)",
+        "INSERT INTO t VALUES ('k', '', 'long ago')",
+        "CREATE TRIGGER f AFTER UPDATE OF value ON t BEGIN UPDATE t SET at = 'now' WHERE key = new.key; END",
+    )
+    program = Program(database, ["value,at"])
+    cache = program.cache(Note, lambda _: Note(*database("SELECT value, at FROM t")[0]))
+    at = database.run(cache.get("k")).at
+    assert [program.save(cache, "k", Note(value, at)) for value in "12"] == ["", ""]
+    assert database("SELECT value, at FROM t") == [("2", "now")]
+
+
+@sqlite
 @pytest.mark.parametrize("accepts", [None, ("unloaded-defaults",)])
 def test_a_job_that_accepts_defaults_writes_them(database, accepts):
     """An older one says so."""

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 from holdfast import EventKind
 from holdfast.changes import Change
 from holdfast_worker.write_behind.database.dialect import Stage, Unusable
+from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import Notes
+from holdfast_worker.write_behind.table import Table
 
 from tests.integration import test_write_behind_tables as tables
 from tests.integration.test_write_behind_tables import KEY_AND_VALUE, both, postgresql, sqlite
@@ -209,16 +213,53 @@ def test_an_update_meets_no_check_or_trigger_of_a_new_row(database):
 
 @both
 @pytest.mark.parametrize("column", ["key", "value"])
-def test_a_row_that_a_trigger_changes_is_refused_without_a_trace(database, column):
-    """Other values can be accepted, but not another key."""
+def test_a_trigger_may_change_the_values_of_its_row_but_not_the_key(database, column):
+    """The difference is noted. A refusal leaves no trace."""
     database(KEY_AND_VALUE)
     trigger(database, "AFTER INSERT", f"UPDATE t SET {column} = lower({column}) WHERE key = new.key")
-    again = () if database.is_sqlite else ("spreading-triggers",)  # PostgreSQL counts the row twice
-    assert list(database.store(database.worker(accepts=again), {"A": "X", "b": "y"})) == ["A"]
-    assert database("SELECT * FROM t") == [("b", "y")]
-    assert bool(database.store(database.worker(accepts=("changing-triggers", *again)), {"A": "X"})) == (
-        column == "key"
-    )
+    reasons = database.store(worker := database.worker(accepts=()), {"A": "X", "b": "y"})
+    outcome = list(reasons), worker.table.differences, dict(database("SELECT * FROM t"))
+    if column == "key":
+        assert outcome == (["A"], {}, {"b": "y"})
+    else:
+        assert outcome == ([], {b"p/A": "value"}, {"A": "x", "b": "y"})
+
+
+@both
+def test_a_trigger_may_not_change_another_row_of_its_page(database):
+    """That would look like the work of the other row's own trigger."""
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', ''), ('b', ''), ('c', '')")
+    trigger(database, "AFTER UPDATE", "UPDATE t SET value = 'harmed' WHERE key = new.value")
+    assert list(database.store(database.worker(accepts=()), {"a": "1", "b": "a", "c": "3"})) == ["b"]
+    assert dict(database("SELECT * FROM t")) == {"a": "1", "b": "", "c": "3"}
+
+
+@postgresql
+@pytest.mark.parametrize("columns", ["value", "value,at"])
+def test_a_trigger_fills_a_column_that_is_not_null(database, columns):
+    """Whether or not the job has something for it."""
+    database("CREATE TABLE t (key text PRIMARY KEY, value text, at date NOT NULL)")
+    trigger(database, "BEFORE INSERT OR UPDATE", "new.at = now()")
+    worker = database.worker(columns=[columns], accepts=())
+    for value in "12":
+        assert database.store(worker, {"k": {"value": value, "at": "2001-01-01"}}) == {}
+    assert database("SELECT value, at > '2002-01-01' FROM t") == [("2", True)]
+    assert worker.table.differences == ({b"p/k": "at"} if "at" in columns else {})
+
+
+@postgresql
+def test_a_new_job_needs_the_right_to_advance_its_sequence(database):
+    """One that has run before goes on, and reports it."""
+    database("CREATE TABLE t (id serial PRIMARY KEY, value text)")
+    url = url_of_user(database, "t")
+    table = Table(url, Mapping("t"), b"", creates=False, is_new=True)
+    with closing(table), pytest.raises(Unusable, match="GRANT USAGE, UPDATE ON SEQUENCE t_id_seq"):
+        table.open()
+    assert database.store(old := database.worker(url=url, accepts=()), {"1": "v"}) == {}
+    assert "t_id_seq" in " ".join(old.table.unsafe)
+    database("GRANT USAGE, UPDATE ON SEQUENCE t_id_seq TO narrow")
+    assert database.store(database.worker(url=url, accepts=()), {"2": "v"}) == {}
+    assert database("SELECT nextval('t_id_seq')") == [(3,)]
 
 
 @sqlite

@@ -155,6 +155,12 @@ def test_a_field_that_is_spelled_otherwise_is_not_taken_for_missing(database):
     assert "--column first_name=firstName" in reasons["camel"]
 
 
+class Differs(str):
+    """What SQL makes of a value, where that is something else."""
+
+    __slots__ = ()
+
+
 def check_cells(database, cases):
     """cases: type -> {JSON: the text that is stored, or None if it is refused}."""
     names = {kind: f"c{at}" for at, kind in enumerate(cases)}
@@ -166,39 +172,50 @@ def check_cells(database, cases):
         rows = dict(database(f"SELECT key, CAST({names[kind]} AS text) FROM t"))
         assert {given: rows.get(f"{kind} {given}") for given in expected} == expected, kind
         assert all((f"{kind} {given}" in reasons) == (text is None) for given, text in expected.items())
+    assert worker.table.differences == {
+        f"p/{kind} {given}".encode(): names[kind]
+        for kind, expected in cases.items()
+        for given, text in expected.items()
+        if type(text) is Differs
+    }
 
 
 @postgresql
-def test_postgresql_stores_a_value_unchanged_or_not_at_all(database):
-    """It would round, cut and guess without an error."""
+def test_postgresql_changes_no_value_unnoticed(database):
+    """It may round, but would also cut and guess without an error."""
     database("CREATE DOMAIN price AS numeric(6, 2)", "CREATE TYPE mood AS ENUM ('ok')", "SET TIME ZONE UTC")
     noon = "2030-01-31T12:00:00"
     check_cells(database, {
-        "smallint": {"5.0": "5", '"5"': "5", "5.5": None, '"05"': None, "true": None, "32768": None},
-        "price": {"1.250": "1.25", '"1.2"': "1.20", "1.255": None, '"NaN"': None, "10000": None},
+        "smallint": {"5.0": "5", '"5"': "5", "5.5": Differs("6"), '"05"': None,
+                     "true": None, "32768": None},
+        "price": {"1.250": "1.25", '"1.2"': "1.20", "1.255": Differs("1.26"), '"NaN"': None,
+                  "10000": None},
         "numeric": {"0.12345678901234567890123": "0.12345678901234567890123", "1e999999": None},
-        "real": {"0.1": "0.1", "16777217": None, "3.14159265358979": None, "1e39": None, "1e-60": None},
-        "float8": {"0.10000000000000001": "0.1", "9007199254740993": None, "1e400": None, "1e300": "1e+300"},
+        "real": {"0.1": "0.1", "16777217": Differs("1.6777216e+07"),
+                 "3.14159265358979": Differs("3.1415927"), "1e39": None, "1e-60": None},
+        "float8": {"0.10000000000000001": "0.1", "9007199254740993": Differs("9.007199254740992e+15"),
+                   "1e400": None, "1e300": "1e+300"},
         "varchar(3)": {'"äbc"': "äbc", '"abc  "': None, "12": "12"},
         "char(3)": {'"a"': "a", '"a "': None},
-        "money": {"1.25": "$1.25", "1.255": None},
+        "money": {"1.25": "$1.25", "1.255": Differs("$1.26")},
         "boolean": {"false": "false", '"yes"': None, "2": None},
         "date": {'"2030-01-31"': "2030-01-31", f'"{noon}"': None, '"today"': None, '"01/02/03"': None},
-        "timestamp(3)": {f'"{noon}.1200Z"': "2030-01-31 12:00:00.12", f'"{noon}.1234"': None,
-                         f'"{noon}+02:00"': None},
-        "timestamptz": {f'"{noon}"': None, f'"{noon}.1234567Z"': None, "5": None},
+        "timestamp(3)": {f'"{noon}.1200Z"': "2030-01-31 12:00:00.12",
+                         f'"{noon}.1236"': Differs("2030-01-31 12:00:00.124"), f'"{noon}+02:00"': None},
+        "timestamptz": {f'"{noon}"': None, "5": None,
+                        f'"{noon}.1234567Z"': Differs("2030-01-31 12:00:00.123457+00")},
         "jsonb": {'{"a": 1.10000000000000000001}': '{"a": 1.10000000000000000001}', '"a"': '"a"',
                   '["\\u0000"]': None},
-        "price[]": {"[1, null]": "{1.00,NULL}", "[1.234]": None, "1": None},
+        "price[]": {"[1, null]": "{1.00,NULL}", "[1.234]": Differs("{1.23}"), "1": None},
         "text[]": {'["a\\"\\\\,", "NULL"]': '{"a\\"\\\\,","NULL"}'},
-        "tsquery": {'"a"': "'a'", '"a b"': None},
+        "tsquery": {'"a"': Differs("'a'"), '"a b"': None},
         "mood": {'"ok"': "ok", '"bad"': None},
         "bytea": {'"\\\\x41"': "\\x5c783431"},
     })  # fmt: skip
 
 
 @postgresql
-def test_modifiers_and_parts_of_types_change_no_value(database):
+def test_modifiers_and_parts_of_types_change_no_value_unnoticed(database):
     """PostgreSQL also cuts and guesses inside ranges and composites, and by the settings of the session."""
     database(
         "CREATE TYPE item AS (n numeric(4, 1), s varchar(3), day date)",
@@ -215,22 +232,24 @@ def test_modifiers_and_parts_of_types_change_no_value(database):
         "varbit(2)[]": {'["01"]': "{01}", '["011"]': None},
         "float8": {"-0.0": "-0"},
         "timestamp": {'"2030-01-31+02:00"': None, '"2030-01-31T12:30.5"': None, '"now"': None},
-        "interval": {'"-P1DT0.5S"': "-1 days -00:00:00.5", '"PT0.0000001S"': None, '"1.1 years"': None},
-        "interval day": {'"P2D"': "2 days", '"PT36H"': None, "5": None},
-        "interval(0)[]": {'["PT1S"]': "{00:00:01}", '["PT1.5S"]': None},
+        "interval": {'"-P1DT0.5S"': "-1 days -00:00:00.5", '"PT0.0000001S"': Differs("00:00:00"),
+                     '"1.1 years"': Differs("1 year 1 mon")},
+        "interval day": {'"P2D"': "2 days", '"PT36H"': Differs("00:00:00"), "5": None},
+        "interval(0)[]": {'["PT1S"]': "{00:00:01}", '["PT1.5S"]': Differs("{00:00:02}")},
         "int4range": {'"[1,5]"': "[1,6)", '"empty"': "empty", "[1, 5]": None},
         "daterange": {'"[2030-01-31,)"': "[2030-01-31,)", '"[today,)"': None, '"(,2030-01-31 12:00)"': None},
         "tstzmultirange": {'"{[2030-01-31 12:00,)}"': None, '"{}"': "{}"},
-        "item": {'"(1,\\"a,b\\",)"': '(1.0,"a,b",)', '"(1.25,,)"': None, '"(,abc ,)"': None,
-                 '"(,,now)"': None},
-        "item[]": {'["(1,,)"]': '{"(1.0,,)"}', '["(1.25,,)"]': None},
-        "pair": {"[1.5]": "{1.5}", "[1.25]": None},
-        "pair[]": {'"{\\"{1.5}\\"}"': '{"{1.5}"}', '"{\\"{1.25}\\"}"': None},
+        "item": {'"(1,\\"a,b\\",)"': '(1.0,"a,b",)', '"(1.25,,)"': Differs("(1.3,,)"),
+                 '"(,abc ,)"': None, '"(,,now)"': None},
+        "item[]": {'["(1,,)"]': '{"(1.0,,)"}', '["(1.25,,)"]': Differs('{"(1.3,,)"}')},
+        "pair": {"[1.5]": "{1.5}", "[1.25]": Differs("{1.3}")},
+        "pair[]": {'"{\\"{1.5}\\"}"': '{"{1.5}"}', '"{\\"{1.25}\\"}"': Differs('{"{1.3}"}')},
         "money[]": {"[1.25]": "{$1.25}"},
-        "box[]": {'["(1,1),(0,0)", null]': "{(1,1),(0,0);NULL}"},
-        "point": {'"(0.123456789, 2.0)"': "(0.123456789,2)", '"(9007199254740993,0)"': None},
-        "oid": {"1": "1", "-1": None},
-        "hstore": {'"b=>1,a=>2"': '"a"=>"2", "b"=>"1"', '"a=>1,a=>2"': None},
+        "box[]": {'["(1,1),(0,0)", null]': Differs("{(1,1),(0,0);NULL}")},
+        "point": {'"(0.123456789,2)"': "(0.123456789,2)",
+                  '"(9007199254740993,0)"': Differs("(9.007199254740992e+15,0)")},
+        "oid": {"1": "1", "-1": Differs("4294967295")},
+        "hstore": {'"b=>1,a=>2"': Differs('"a"=>"2", "b"=>"1"'), '"a=>1,a=>2"': Differs('"a"=>"1"')},
         "inet": {'"10.0.0.1/8"': "10.0.0.1/8"},
         "text[]": {"[null]": "{NULL}"},
         "json": {'"{\\"a\\": 1}"': None, '"[draft]"': '"[draft]"'},
@@ -304,14 +323,14 @@ def test_a_job_says_what_the_strings_of_other_writers_mean_as_bytes(database, ac
 
 
 @sqlite
-def test_sqlite_stores_a_value_unchanged_or_not_at_all(database):
+def test_sqlite_changes_no_value_unnoticed(database):
     """It would take text in an integer column, and turn text into a number in a column of an unknown type."""
     check_cells(database, {
-        "INTEGER": {"5": "5", '"x"': None, "5.5": None, "9223372036854775808": None},
-        "REAL": {"0.5": "0.5", "9007199254740993": None},
-        "DECIMAL(30, 2)": {"1.25": "1.25", "12345678901234567890.25": None},
+        "INTEGER": {"5": "5", '"x"': None, "5.5": "5.5", "9223372036854775808": None},
+        "REAL": {"0.5": "0.5", "9007199254740993": Differs("9.00719925474099e+15")},
+        "DECIMAL(30, 2)": {"1.25": "1.25", "12345678901234567890.25": Differs("1.23456789012346e+19")},
         "STRING": {'"abc"': "abc", '"7"': "7", '"007"': None, '"1e3"': None},
-        "JSON": {'{"a": 1}': '{"a":1}', "12345678901234567890123": None},
+        "JSON": {'{"a": 1}': '{"a":1}', "12345678901234567890123": Differs("1.23456789012346e+22")},
         "BOOLEAN": {"true": "1", '"no"': None},
         "TEXT": {'"007"': "007", "1.10": "1.10"},
     })  # fmt: skip
@@ -328,12 +347,53 @@ def test_a_value_that_breaks_its_reader_is_refused(database):
 
 
 @postgresql
-def test_rounding_can_be_allowed(database):
-    """Clocks of many languages have nanoseconds."""
-    database("CREATE TABLE t (key text PRIMARY KEY, n numeric(6, 2), at timestamptz)")
-    worker = database.worker(columns=["n,at"], rounds=True)
-    assert database.store(worker, {"k": {"n": 0.1 + 0.2, "at": "2030-01-31T12:00:00.123456789Z"}}) == {}
-    assert database("SELECT n FROM t") == [(Decimal("0.30"),)]
+@pytest.mark.parametrize("rounds", [False, True])
+def test_computed_prices_and_the_present_time_are_rounded_as_in_sql(database, rounds):
+    """Clocks of many languages have nanoseconds. Stored jobs may have the option that this once needed."""
+    database("CREATE TABLE t (key text PRIMARY KEY, n numeric(6, 2), at timestamptz(3))")
+    worker = database.worker(columns=["n,at"], rounds=rounds, accepts=())
+    assert database.store(worker, {"k": {"n": 0.1 + 0.2, "at": "2030-01-31T12:00:00.123956789Z"}}) == {}
+    assert database("SELECT n, at FROM t") == [
+        (Decimal("0.30"), datetime(2030, 1, 31, 12, 0, 0, 124000, UTC))
+    ]
+
+
+@both
+def test_a_missing_field_leaves_its_column_to_the_database(database):
+    """A new row gets the defaults, and keeps them. Another value may have come from a write that is lost."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, name text, rating text NOT NULL DEFAULT 'it''s 1%',"
+        " price numeric(5, 2) DEFAULT -4.5, made text DEFAULT CURRENT_TIMESTAMP)"
+    )
+    worker = database.worker(columns=["name,rating,price,made"], accepts=())
+    page = {"empty": {}, "named": {"name": "a"}, "null": {"price": None}}
+    for _ in range(2):
+        assert database.store(worker, page) == {}
+    assert database("SELECT rating, price, made IS NULL FROM t ORDER BY key") == [
+        ("it's 1%", price, False) for price in (-4.5, -4.5, None)
+    ]
+    assert worker.table.differences == {f"p/{key}".encode(): "rating" for key in page}
+    assert database.store(worker, {"named": {"rating": "R", "name": "b"}}) == {}
+    assert "no field rating" in database.store(worker, page)["named"]
+
+
+@both
+@pytest.mark.parametrize(
+    "kind", ["serial", "int GENERATED ALWAYS AS IDENTITY", "int DEFAULT nextval('down')"]
+)
+def test_the_application_gets_no_id_that_the_job_has_stored(database, kind):
+    """After a small gap and a wide one. An id at the end of the range does not use the sequence up."""
+    if not database.is_sqlite:
+        database("CREATE SEQUENCE down AS int INCREMENT -2")
+    database(f"CREATE TABLE t (id {'integer' if database.is_sqlite else kind} PRIMARY KEY, value text)")
+    worker, sign = database.worker(accepts=()), -1 if "down" in kind else 1
+    for numbers in ((1,), (4, 5, 7), (3,), (50_000, 50_001), (2**31 - 1,)):
+        assert database.store(worker, {str(sign * number): "job" for number in numbers}) == {}
+        database(*["INSERT INTO t (value) VALUES ('application')"] * 3)
+    if not database.is_sqlite:
+        assert database("SELECT max(abs(id)) BETWEEN 50001 AND 50020 FROM t WHERE value <> 'job'") == [
+            (True,)
+        ]
 
 
 @both

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 from operator import itemgetter
 from typing import Any, Final
@@ -18,6 +19,7 @@ from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
+from holdfast_worker.write_behind import settings as write_behind
 
 from holdfast_cli import confirmation
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
@@ -90,10 +92,26 @@ async def show(options: Options, name: str) -> None:
         "job": job.path, "kind": job.kind, "destination": job.destination, "phase": entry.phase + since,
         "problem": problem, "worker": entry.holder, "progress": _progress_text(entry),
         "queued": backlog and _backlog_text(backlog), "unsafe": ". ".join(entry.risks),
+        "differs": _differences_text(entry),
     }  # fmt: skip
-    for label, text in (*lines.items(), *setting_lines(job.settings)):
+    for label, text in (*lines.items(), *setting_lines(_chosen_settings(job))):
         if text:
             click.echo(f"{label:<12} {one_line(str(text))}")
+
+
+def _chosen_settings(job: Job) -> dict[str, Any]:
+    """Write-behind also keeps its own bookkeeping there, which only the JSON shows."""
+    if job.kind == write_behind.KIND:
+        with contextlib.suppress(msgspec.ValidationError):
+            return msgspec.convert(job.settings, write_behind.Settings).options
+    return job.settings
+
+
+def _differences_text(entry: Entry) -> str:
+    """The keys of write-behind whose rows have got something other than their values."""
+    found = entry.progress.details.get("differences") if entry.progress else None
+    keys = found.items() if isinstance(found, dict) else ()
+    return ", ".join(f"{key} from its row in column {column}" for key, column in keys)
 
 
 def setting_lines(settings: dict[str, Any]) -> list[tuple[str, str]]:

@@ -109,7 +109,7 @@ def register(root: click.Group) -> None:
     help="Columns for fields of a JSON value. May be repeated.",
 )  # fmt: skip
 @click.option("--devices", is_flag=True, help="Store documents. Default columns: desired, reported, labels.")
-@click.option("--round", "rounds", is_flag=True, help="Round numbers and times that have too many digits.")
+@click.option("--round", "rounds", is_flag=True, hidden=True)
 @click.option("--update-only", is_flag=True, help="Neither add nor delete rows: such writes are refused.")
 @click.option(
     "--create-table",
@@ -155,7 +155,7 @@ def create(options: Options, **asked: Any) -> None:
 def refused(options: Options, namespace: str | None, name: str, limit: int) -> None:
     """Lists the writes that the database has refused, with the reasons.
 
-    They are kept until they are stored, replaced by a later write, or discarded. -o json has their values.
+    They are kept until they are retried, replaced by a later write, or discarded. -o json has their values.
     """
     found = run(managing.refused(options, job_path(namespace, name), limit + 1))
     print_rows(options, found[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
@@ -170,8 +170,9 @@ def _refusal_fields(change: Change) -> Fields:
 @click.argument("name")
 @job_options
 def retry(options: Options, namespace: str | None, name: str) -> None:
-    """Tries the refused writes again now. The job also does that by itself, about once a minute.
+    """Tries the refused writes again, which the job never does by itself.
 
+    They replace what their rows have by now, so discard the outdated ones first.
     Exit code 1: some are refused again.
     """
     counts = run(
@@ -191,7 +192,7 @@ def discard(
 ) -> None:
     """Gives up refused writes: they never reach the table.
 
-    The keys keep their values, so they differ from their rows until they are written or deleted. The job is
+    A key that is still in the cache differs from its row until it is written or deleted. The job is
     paused meanwhile. Exit code 1: a key has no refused write.
     """
     if bool(keys) == everything:

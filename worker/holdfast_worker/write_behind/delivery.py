@@ -1,8 +1,11 @@
-"""Stores the pages of a job's queue, and tries the rows again that were refused or put off.
+"""Stores the pages of a job's queue, and tries the rows again that were put off.
 
 Invariants:
 - The changes of a key reach the table in their order: `follow` hands out one page of a range at a time, and
-  refused changes are taken and stored while nothing else is stored.
+  put-off changes are taken and stored while nothing else is stored.
+- A refused change is not tried again, until an operator turns it into one that is put off.
+- A key that differs from its row is invalidated before its change is confirmed, so before `wait` ends.
+- Without changes, the database is left alone.
 - A mark is forgotten only when no page can have it again.
 
 How long a row is put off is decided in order.py.
@@ -14,19 +17,20 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from holdfast._shared import retry
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals
-from holdfast.errors import HoldfastError
+from holdfast.errors import ConditionFailedError, HoldfastError
 
 from holdfast_worker.run import Run
-from holdfast_worker.write_behind.database.dialect import Refusal, Stage
+from holdfast_worker.write_behind.copies.comparing import pages_of
+from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Stage
 from holdfast_worker.write_behind.database.links import Name
-from holdfast_worker.write_behind.marks import Sweep, marks_of
-from holdfast_worker.write_behind.order import OUTLIVED, Order
+from holdfast_worker.write_behind.marks import Sweep, marks_of, refused, removed_at
+from holdfast_worker.write_behind.order import RETRIED, Order
 from holdfast_worker.write_behind.peers import Peers
 from holdfast_worker.write_behind.position import Position
 from holdfast_worker.write_behind.storing import Storing
@@ -34,25 +38,19 @@ from holdfast_worker.write_behind.storing import Storing
 GAP_S: Final = 0.02
 """Between the starts of transactions that are not full, so that a busy job makes few and large ones."""
 FULL_ROWS: Final = 1000
-PROBE_S: Final = 1.0
-"""An idle job checks its database so often, which also shows others that it lives."""
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
-"""Between the tries of refused rows. The pause doubles while none of them is stored."""
+IDLE_S: Final = 1.0
+"""After so long without a change, the job writes its notes once more, and then leaves the database alone."""
+SWEEP_S: Final = 30.0
 MARKS_MAX: Final = 100
-"""With more applied marks the pause is the shortest: those tries also find the marks that can go."""
+"""With more marks, the search for those that can go does not wait for SWEEP_S."""
 PUT_OFF_S: Final = 0.25
-"""Between the tries of rows that are only put off."""
-RETRY_SHARE, PUT_OFF_SHARE = 0.1, 0.3
-"""Of the job's time, at most, for tries that store nothing."""
+"""Between the tries of rows that are put off."""
+SWEEP_SHARE, PUT_OFF_SHARE = 0.1, 0.3
+"""Of the job's time, at most, for that search, and for tries that store nothing."""
+DIFFERENCES_MAX: Final = 10
+_RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
 Store = Callable[[Sequence[Change], Mapping[bytes, Stage]], Awaitable[dict[bytes, Refusal]]]
-
-
-class _Scan(NamedTuple):
-    stored: int = 0
-    left: int = 0
-    wasted_s: float = 0.0
-    complete_ms: int = 0
 
 
 class Delivery:
@@ -60,16 +58,19 @@ class Delivery:
 
     Attributes:
         turn: for the table.
-        retried: how many refused rows their last try has stored, and left.
+        retried: how many of the rows that are set aside the last pass has stored, and left.
+        differences: the latest keys that have stayed though their rows differ, each with a column.
     """
 
     def __init__(self, run: Run, consumer: Consumer, storing: Storing, store: Store) -> None:
         self._consumer, self._storing, self._store = consumer, storing, store
-        self._changes, self._table = run.client.changes, storing.table
+        self._client, self._changes, self._table = run.client, run.client.changes, storing.table
         self._peers = Peers(run.client, run.job.destination, self._table.neighbours)
         self.turn, self.order, self._sweep = asyncio.Lock(), Order(), Sweep()
         storing.is_clear = self.order.is_clear
         self.retried: dict[str, int] = {}
+        self.differences: dict[bytes, str] = {}
+        self._has_work, self._is_idle = asyncio.Event(), False
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
         self._knows_all = False  # of the rows that are put off
 
@@ -79,8 +80,13 @@ class Delivery:
         """The handler for `follow`."""
         self._waiting.put_nowait((page, stored := asyncio.get_running_loop().create_future()))
         reasons: Refusals = await stored
+        outdated = self._outdated(page.changes, reasons)
+        while outdated:
+            with outages_pass():
+                await self._invalidate(outdated)
+                break
         if self._table.marks and (
-            marks := {each for each in marks_of(page.changes) if each[0] not in reasons}
+            marks := {each for each in marks_of(page.changes) & self._table.marks if each[0] not in reasons}
         ):
             with outages_pass():  # `follow` does not report when it has confirmed
                 await self._changes.confirm(page, reasons)
@@ -90,11 +96,11 @@ class Delivery:
     async def store_pages(self) -> None:
         """The pages of all ranges that wait share a transaction. It runs until it is cancelled."""
         while True:
-            batch = []
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PROBE_S):
-                    batch.append(await self._waiting.get())
+            batch = [await self._waiting.get()]
             began = time.monotonic()
+            if self._is_idle:  # tables and jobs may have changed
+                self._is_idle = False
+                await self.look_around()
             batch += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
             changes = [change for page, _ in batch for change in page.changes]
             async with self.turn:
@@ -102,8 +108,10 @@ class Delivery:
                 refusals = await self._try(changes, stages := self.order.stages(changes))
                 for page, stored in batch:
                     reasons = self.order.reasons(page, page.changes, stages, refusals)
+                    await self._note_refused_marks(page.changes, reasons)
                     if not stored.cancelled():
                         stored.set_result(reasons)
+            self._has_work.set()
             if len(changes) < FULL_ROWS and not any(page.next for page, _ in batch):
                 await asyncio.sleep(began + GAP_S - time.monotonic())
 
@@ -111,56 +119,132 @@ class Delivery:
         if changes and (neighbours := self._table.neighbours).linked:
             removes = any(each.value is None or each.removed_at for each in changes)
             await self._peers.find_unclaimed(neighbours.reached(removes=removes))
-        return {key: self._peers.advised(each) for key, each in (await self._store(changes, stages)).items()}
+        refusals = await self._store(changes, stages)
+        for change in (each for each in changes if each.key in refusals) if refusals else ():
+            number = refusals[change.key].number
+            if number is not None and await self._add_to_counter(change, number):
+                refusals[change.key] = _RECOUNTED
+        return {key: self._peers.advised(each) for key, each in refusals.items()}
+
+    async def _add_to_counter(self, change: Change, number: int) -> bool:
+        """Writes the sum of the row and the increments to their key. Returns whether another try follows.
+
+        The row cannot get it directly: the next increment would continue from the key, and replace the sum.
+        """
+        if change.counted_from:  # the key had a number of its own, and either may be right
+            return False
+        total = str(number + int(change.value or 0))
+        try:
+            await self._client.compare_and_set(
+                change.key, change.revision, total, ttl_ms=change.ttl_ms or None
+            )
+        except ConditionFailedError as problem:
+            return bool(problem.revision)  # an absent key may have been removed since
+        except HoldfastError as problem:
+            return retry.may_pass(problem.reason)
+        return True
+
+    async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
+        """Before they are confirmed, since a later write of the key inherits them."""
+        marks = set()
+        for change in _refused(changes, reasons):
+            is_of_removal = change.value is None or OF_REMOVAL in reasons[change.key]
+            if is_of_removal and self._table.mapping.only_updates:
+                continue  # no removal can pass
+            if revision := removed_at(change) if is_of_removal else change.counted_at:
+                marks.add(refused(change.key, revision))
+        if marks - self._table.marks:
+            self._table.marks |= marks
+            await self._store((), {})
+
+    # ---- keys that differ from their rows ----
+
+    def _outdated(self, changes: Sequence[Change], reasons: Refusals) -> list[tuple[Change, str]]:
+        """Each with a column that differs; empty: the write is refused, which its reason reports."""
+        found = self._table.differences
+        for change in changes if self.differences else ():
+            self.differences.pop(change.key, None)
+        stored = [(each, found.pop(each.key)) for each in changes if each.key in found] if found else []
+        return stored + [(each, "") for each in _refused(changes, reasons)]
+
+    async def _invalidate(self, outdated: Sequence[tuple[Change, str]]) -> None:
+        """Only keys with a time to live, whose readers must already cope with a miss. The others stay."""
+
+        async def stays(change: Change) -> bool:
+            if not (change.value is not None and change.ttl_ms and self._table.holds_whole(change.value)):
+                return True
+            try:
+                await self._client.delete(change.key, if_revision=change.revision)
+            except HoldfastError as problem:  # a namespace that is handed over takes no deletes
+                if retry.may_pass(problem.reason):
+                    raise
+                return not isinstance(problem, ConditionFailedError)
+            return False
+
+        results = await asyncio.gather(*(stays(change) for change, _ in outdated))
+        for (change, column), has_stayed in zip(outdated, results, strict=True):
+            if has_stayed and column:
+                self.differences[change.key] = column
+        self.differences = dict(list(self.differences.items())[-DIFFERENCES_MAX:])
 
     # ---- rows that are set aside ----
 
-    async def retry_refused(self) -> None:
+    async def sweep_marks(self) -> None:
         """Runs until it is cancelled."""
-        pause_s = RETRY_S_MIN
         while True:
-            scan = _Scan()
+            began = time.monotonic()
             with outages_pass():
-                if children := self._table.neighbours.needs("remove"):  # without a job they refuse no removal
-                    await self._peers.ended((await self.look_around())[1], children)
-                self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
-                scan = await self._scan(beginning="")
-                self._table.marks -= self._sweep.end_scan(scan.complete_ms)
-                self.retried = {"stored": scan.stored, "refused": scan.left}
-            pause_s = RETRY_S_MIN if scan.stored else min(2 * pause_s, RETRY_S_MAX)
-            await asyncio.sleep(max(RETRY_S_MIN, scan.wasted_s / RETRY_SHARE))
-            for _ in range(round(pause_s / RETRY_S_MIN) - 1):
-                if len(self._table.marks) < MARKS_MAX:
-                    await asyncio.sleep(RETRY_S_MIN)
+                if self._table.marks:
+                    self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
+                    async for page in pages_of(self._client, self._consumer, refused=True):
+                        self._sweep.saw(page.changes)
+                    self._table.marks -= self._sweep.end_scan(page.complete_ms)
+            await asyncio.sleep(max(IDLE_S, (time.monotonic() - began) / SWEEP_SHARE))
+            while len(self._table.marks) < MARKS_MAX and time.monotonic() < began + SWEEP_S:  # noqa: ASYNC110
+                await asyncio.sleep(IDLE_S)
 
     async def retry_put_off(self) -> None:
-        """Callers and other jobs wait for these, so they do not share the long pauses. It never ends."""
+        """Makes passes while changes arrive or are put off. It runs until it is cancelled."""
         while True:
-            wasted_s = 0.0
+            self._has_work.clear()
+            wasted_s, must_go_on = 0.0, True
             with outages_pass():
-                wasted_s = await self._pass()
-            is_needed = self.order.is_waiting or self._table.neighbours.linked
-            await asyncio.sleep(max(PUT_OFF_S if is_needed else PROBE_S, wasted_s / PUT_OFF_SHARE))
+                wasted_s, must_go_on = await self._pass()
+            await asyncio.sleep(max(PUT_OFF_S, wasted_s / PUT_OFF_SHARE))
+            if must_go_on:
+                continue
+            try:
+                await asyncio.wait_for(self._has_work.wait(), IDLE_S)
+            except TimeoutError:
+                async with self.turn:
+                    await self._store((), {})
+                self._is_idle = True
+                await self._has_work.wait()
 
-    async def _pass(self) -> float:
-        """Returns the time of the tries that have stored nothing."""
-        scan, row, neighbours = _Scan(), self._table.position_row, self._table.neighbours
+    async def _pass(self) -> tuple[float, bool]:
+        """Returns the time of the tries that have stored nothing, and whether another pass is needed."""
+        wasted_s, row, neighbours = 0.0, self._table.position_row, self._table.neighbours
         if self.order.is_waiting:
             await self._peers.find_unclaimed(neighbours.linked)
         began_ms, positions = await self.look_around()
-        others = {name: each.notes.tries for name, each in positions.items()}
-        if await self._peers.ended(positions, self.order.needed(others)):
-            return 0.0  # the next pass sees whether a new job has that table
+        needed = self.order.needed({name: each.notes.tries for name, each in positions.items()})
+        if await self._peers.ended(positions, needed):
+            return 0.0, True  # the next pass sees whether a new job has that table
+        others = await self._peers.tries(positions, needed, began_ms)
         self.order.begin_pass(neighbours.own, others, is_in_cycle=neighbours.is_in_cycle)
         if self.order.is_waiting or not self._knows_all:
             self._knows_all = False
-            scan = await self._scan(beginning=NOT_YET)
+            wasted_s = await self._scan()
             self._knows_all = True
         async with self.turn:
             row.notes = msgspec.structs.replace(row.notes, tries=self.order.end_pass(began_ms))
             if others and any(each.needs for each in (row.notes.tries, *others.values())):
                 await self._store((), {})  # somebody waits for the notes
-        return scan.wasted_s
+        # A job of another cluster cannot see that this one is idle.
+        is_watched = any(
+            self._peers.is_foreign(positions[name]) for name in neighbours.linked & positions.keys()
+        )
+        return wasted_s, self.order.is_waiting or is_watched
 
     async def look_around(self) -> tuple[int, dict[Name, Position]]:
         """As that of the table. Raises Unusable if this job is unsafe beside the others."""
@@ -170,30 +254,36 @@ class Delivery:
             await self._peers.check_cascades(positions)
         return now_ms, positions
 
-    async def _scan(self, beginning: str) -> _Scan:
-        """Tries the rows whose reasons begin so."""
+    async def _scan(self) -> float:
+        """Tries the rows that are put off. Returns the time of the tries that have stored nothing."""
         start, stored, left, wasted_s = b"", 0, 0, 0.0
         while True:
             async with self.turn:  # or a later write of a key could be stored between the take and the store
                 began = time.monotonic()
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
-                self._sweep.saw(page.changes)
                 before = {each.key: each.refusal for each in page.changes}
-                reasons = {
-                    key: reason
-                    for key, reason in before.items()
-                    if not reason.startswith(beginning) or reason.startswith(OUTLIVED)
-                }
+                reasons = {key: reason for key, reason in before.items() if not reason.startswith(NOT_YET)}
                 if tried := [each for each in page.changes if each.key not in reasons]:
+                    retried = marks_of(each for each in tried if each.refusal == RETRIED)
+                    self._table.marks -= {(key, revision) for key, revision in retried if revision < 0}
                     refusals = await self._try(tried, stages := self.order.stages(tried))
                     reasons |= self.order.reasons(page, tried, stages, refusals)
+                    await self._note_refused_marks(tried, reasons)
+                    await self._invalidate(self._outdated(tried, reasons))
                 if reasons != before:
                     await self._changes.confirm(page, reasons)
             stored, left = stored + len(before) - len(reasons), left + len(reasons)
             if len(reasons) == len(before):
                 wasted_s += time.monotonic() - began
             if not (start := page.next):
-                return _Scan(stored, left, wasted_s, page.complete_ms)
+                self.retried = {"stored": stored, "refused": left}
+                return wasted_s
+
+
+def _refused(changes: Sequence[Change], reasons: Refusals) -> list[Change]:
+    """Without those that are only put off."""
+    final = {key for key, reason in reasons.items() if not reason.startswith(NOT_YET)}
+    return [each for each in changes if each.key in final] if final else []
 
 
 @contextlib.contextmanager

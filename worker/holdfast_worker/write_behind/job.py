@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 
 from holdfast._admin.clients import cluster_of
+from holdfast._shared.text import bytes_text
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import HoldfastError, Reason
 
@@ -63,13 +64,16 @@ class WriteBehind:
         prefix = settings.prefix_bytes
         self._consumer = Consumer(run.job.consumer, settings.consumer_id, settings.incarnation, prefix)
         # A table that is dropped later is not created again: its rows would be missing without a word.
-        creates = settings.creates_table and run.state.get("term") != settings.term
-        self._table = Table(run.destination.url, settings.mapping, prefix, creates=creates)
+        is_first = run.state.get("term") != settings.term
+        self._table = Table(
+            run.destination.url, settings.mapping, prefix, creates=settings.creates_table and is_first,
+            is_new=settings.is_new and is_first,
+        )  # fmt: skip
         self._storing = Storing(self._table, "overwrite" if settings.unclear == "cache" else settings.copy)
         self._claim = Claim(run, settings, self._consumer, self._storing)
         self._delivery = Delivery(run, self._consumer, self._storing, self._store)
         self._figures: dict[str, object] = {}
-        self._works_at = math.inf
+        self._works_at, self._complete_ms = math.inf, 0
 
     async def aclose(self) -> None:
         await self._storing.close()
@@ -86,7 +90,7 @@ class WriteBehind:
                     )
                 )
                 tasks.create_task(self._delivery.store_pages())
-                tasks.create_task(self._delivery.retry_refused())
+                tasks.create_task(self._delivery.sweep_marks())
                 tasks.create_task(self._delivery.retry_put_off())
                 tasks.create_task(self._report_figures())
         except ExceptionGroup as group:
@@ -112,7 +116,7 @@ class WriteBehind:
         if self._claim.note_round(ended.all_complete_ms):
             async with self._delivery.turn:
                 await self._store((), {})  # writes the new notes, and saves the state
-        self._works_at = 0
+        self._works_at, self._complete_ms = 0, ended.all_complete_ms
         self._report(done=None, total=None)
 
     # ---- reports ----
@@ -136,10 +140,9 @@ class WriteBehind:
             and cluster_of(self._run.client).feature_level < MARKS_LEVEL
         ):
             unsafe = [*unsafe, f"{RISKS['old-level']}: run `holdfast cluster upgrade`"]
-        found = {"retried": self._delivery.retried, "unsafe": unsafe}
+        differences = {bytes_text(key[:200]): name for key, name in self._delivery.differences.items()}
+        found = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
         details: dict[str, object] = {name: each for name, each in found.items() if each}
-        self._figures |= figures | {
-            "details": details | {"complete_ms": self._table.position_row.complete_ms}
-        }
+        self._figures |= figures | {"details": details | {"complete_ms": self._complete_ms}}
         if time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
             self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -20,17 +20,17 @@ RISKS: Final = {
     "base64": "a string for a binary column is decoded as base64, and a text column gets bytes as base64",
     "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
     "json-strings": "a string is stored in JSON's quotes, again each time that it is loaded and saved so",
-    "converted-values": "a type that the job does not know may store something other than it was given",
     "other-spellings": "a time, UUID or JSON is not spelled as the ORM does in SQLite, whose queries miss it",
     "cascades": "the database may delete or change rows whose keys stay, also one whose move was refused",
     "late-removals": "a row that is written just after its parent's removal may escape the cascade",
     "soft-deletes": "a removal counts as stored though its row stays, and a later write gets that old row",
-    "changing-triggers": "a write counts as stored though a trigger has put other values into its columns",
     "spreading-triggers": "a trigger may change rows of jobs behind their keys, and in another order",
     "hidden-rows": "the removal of a row that the worker cannot see counts as stored",
     "inheritance": "a key may have several rows, which are all changed",
 }
 """What a job refuses, unless `--accept` names it."""
+FORMER_RISKS: Final = ("changing-triggers", "converted-values")
+"""`--accept` still takes these, though no job refuses them."""
 
 _NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
 _PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
@@ -54,7 +54,7 @@ class Mapping(msgspec.Struct, frozen=True):
         key: the column for the key, or one for each of its parts. Absent: the primary key.
         sources: empty: the column `value`, or the sections of a device.
         devices: the values are device documents.
-        rounds: numbers and times may lose digits.
+        rounds: SQLite's integer columns round fractions, and a number that is too small becomes 0.
         only_updates: rows are neither added nor deleted.
         accepts: names in RISKS. None: the job is older than these refusals, and only reports its risks.
     """
@@ -85,6 +85,15 @@ class Mapping(msgspec.Struct, frozen=True):
         if self.devices:
             return tuple(Source(name, (name,), "json") for name in SECTIONS)
         return (Source("value"),)
+
+
+def has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
+    """Whether these paths of fields cover all of a JSON value."""
+    if () in paths:
+        return True
+    return isinstance(value, dict) and all(
+        has_columns(field, [path[1:] for path in paths if path[0] == name]) for name, field in value.items()
+    )
 
 
 def table_of(text: str) -> tuple[str, str]:

@@ -1,6 +1,7 @@
 """Remembers which marks of changes are applied, for as long as a page may still have them.
 
 Applied twice, a removal would delete the new row, and a counter would be refused for its own first value.
+A later write also inherits a removal or an increment that was refused, which must then not be applied.
 """
 
 from __future__ import annotations
@@ -10,12 +11,23 @@ from collections.abc import Iterable
 from holdfast.changes import Change
 
 Mark = tuple[bytes, int]
-"""A key, and `removed_at` or `counted_at`."""
+"""A key, and `removed_at` or `counted_at`. See also `refused`."""
+
+
+def refused(key: bytes, revision: int) -> Mark:
+    """Records that the removal or the increments of this revision were refused."""
+    return key, -revision
+
+
+def removed_at(change: Change) -> int:
+    return change.revision if change.value is None else change.removed_at
 
 
 def marks_of(changes: Iterable[Change]) -> set[Mark]:
-    marked = [each for each in changes if each.removed_at or each.counted_at]
-    return {(each.key, at) for each in marked for at in (each.removed_at, each.counted_at) if at}
+    """All that these changes may have."""
+    marked = [each for each in changes if each.removed_at or each.counted_at or each.value is None]
+    found = {(each.key, at) for each in marked for at in (removed_at(each), each.counted_at) if at}
+    return found | {refused(*mark) for mark in found}
 
 
 class Sweep:

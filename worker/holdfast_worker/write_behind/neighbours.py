@@ -169,7 +169,11 @@ class Neighbours:
         meant = self._meant(connection, verb, rows)
         with self._dialect.counting(connection, [*cascades, *others], self._keys) as counts:
             refusals = self._statements.apply(connection, verb, rows)
-        if not (harmed := sorted(counts - meant)) or (refusals and self._traits.interferes):
+        harmed = sorted(counts - meant)
+        may_be_own = harmed == [(self.own, "UPDATE")] and verb != "remove" and self._traits.interferes
+        if may_be_own and self._statements.has_written_only(connection, rows):
+            return refusals
+        if not harmed or (refusals and self._traits.interferes):
             return refusals  # with refusals the table rolls back
         name, event = first = min(harmed, key=cascades.__contains__)
         reason = f"would also {event.lower()} rows of table {name[1]}, which a job writes"

@@ -27,7 +27,9 @@ LOST_MS: Final = 60_000
 PASSES_MAX: Final = 4096
 """The age of the oldest pass that a job reports."""
 OUTLIVED: Final = "its parent may have been removed after this write, so write the key again: "
-"""Begins the reason of a row that is not tried again."""
+"""Begins the reason of a row that not even an operator can have tried again."""
+RETRIED: Final = f"{NOT_YET}it is tried again on request"
+"""Replaces the reason of a refused row. Only this brings one back to the table."""
 
 
 class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -128,7 +130,7 @@ class Order:
         wait = self._waits.get(change.key)
         if wait is None or wait.revision != _revision(change):
             # At its first try a removal passes only without a row. Then only a hidden write had children.
-            return _is_refused(change) or not (wait or change.refusal or change.hides_write)
+            return not (wait or change.refusal or change.hides_write)
         times = [ms for job in self._needed_by(wait) for ms in (job.tried_ms, job.writing_ms)]
         return bool(wait.needs) and all(
             ms is None or wait.before_ms < ms for ms in (self._own.tried_ms, *times)
@@ -138,8 +140,6 @@ class Order:
         return [self._jobs[name] for name in wait.needs if name in self._jobs]
 
     def _stage(self, change: Change) -> Stage:
-        if _is_refused(change):
-            return Stage.FINAL
         wait = self._waits.get(change.key)
         if wait is None or wait.revision != _revision(change):
             return Stage.FRESH
@@ -199,10 +199,6 @@ class Order:
 
     def _stir(self, wait: _Wait) -> None:
         self._quiet_ms = min(self._quiet_ms, wait.after_ms)
-
-
-def _is_refused(change: Change) -> bool:
-    return bool(change.refusal) and not change.refusal.startswith(NOT_YET)
 
 
 def _revision(change: Change) -> int:

@@ -1,16 +1,20 @@
-"""Asks the cluster about the other jobs of a database: which have not begun, and which have ended."""
+"""Asks the cluster about the other jobs of a database: which have not begun, are idle, or have ended."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from holdfast._admin.clients import client_of, cluster_of
 from holdfast._admin.jobs import Jobs
+from holdfast._shared.retry import NOT_YET, may_pass
 from holdfast.client import Client
+from holdfast.errors import HoldfastError
 
 from holdfast_worker.write_behind.database.dialect import Refusal, Unusable
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.neighbours import Neighbours
+from holdfast_worker.write_behind.order import Order, Tries
 from holdfast_worker.write_behind.position import POSITIONS, Position
 from holdfast_worker.write_behind.settings import KIND
 
@@ -21,6 +25,7 @@ class Peers:
     def __init__(self, client: Client, destination: str, neighbours: Neighbours) -> None:
         self._client, self._destination, self._neighbours = client, destination, neighbours
         self._advice: dict[Name, str] = {}
+        self._idle: dict[Name, Order] = {}
 
     async def find_unclaimed(self, tables: Iterable[Name]) -> None:
         """Such a job has a queue but no position. Read the positions afterwards: it may just be claiming."""
@@ -52,6 +57,50 @@ class Peers:
             elif not found.notes.incarnation:
                 self._advice[name] = f"job {found.job} must run, on a worker newer than 0.3.0"
         return ended
+
+    def is_foreign(self, position: Position) -> bool:
+        """Whether its job is one of another cluster, whose queue cannot be read."""
+        return position.notes.incarnation not in (0, cluster_of(self._client).incarnation)
+
+    async def tries(
+        self, positions: Mapping[Name, Position], tables: set[Name], now_ms: int
+    ) -> dict[Name, Tries]:
+        """Those of all jobs. An idle job reports none, so for these tables its empty queue speaks for it.
+
+        now_ms: the time of the database before this call.
+        """
+        found = {name: each.notes.tries for name, each in positions.items()}
+        for name in (name for name in tables if not self.is_foreign(positions[name])):
+            try:
+                if idle_ms := await self._idle_ms(positions[name].job):
+                    order = self._idle.setdefault(name, Order())
+                    order.tried_ms = idle_ms
+                    found[name] = order.end_pass(now_ms)
+            except HoldfastError as problem:
+                if not may_pass(problem.reason):
+                    self._advice[name] = (
+                        f"the worker must read the queue of job {positions[name].job}: {problem}"
+                    )
+        return found
+
+    async def _idle_ms(self, path: str) -> int:
+        """The job has stored or refused all changes before this time. 0: one is queued or put off."""
+        namespace, _, name = path.partition("/")
+        if (entry := await Jobs(self._client).get(namespace, name)) is None:
+            return 0
+        changes, times = client_of(self._client, namespace).changes, []
+        for refused in (False, True, False):  # a change moves between the queue and those set aside
+            start, limit = b"", 200 if refused else 1
+            while True:
+                page = await changes.take(
+                    entry.job.consumer, start=start, limit=limit, refused=refused, peek=True
+                )
+                if page.is_copy or any(not refused or it.refusal.startswith(NOT_YET) for it in page.changes):
+                    return 0
+                times.append(page.complete_ms)
+                if not (start := page.next):
+                    break
+        return min(times)
 
     async def check_cascades(self, positions: Mapping[Name, Position]) -> None:
         """Raises Unusable if a cascade between this job's table and that of a job can be missed."""

@@ -30,7 +30,7 @@ from holdfast_worker.write_behind.reach import Reach
 POSITIONS: Final = "holdfast_positions"
 _MOVED: Final = "the position row has changed: by another worker, or by a restore"
 Marks = tuple[tuple[bytes, int], ...]
-"""The key and revision of each mark of a change that is applied, and may not be confirmed."""
+"""Those that a page may still have: see marks.py."""
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -115,7 +115,6 @@ class PositionRow:
         notes: what the next transaction writes. Any thread may replace them.
         position: as last committed.
         marks: as last committed.
-        complete_ms: that of the notes, as last committed.
     """
 
     def __init__(self, schema: str, table: str) -> None:
@@ -124,7 +123,7 @@ class PositionRow:
         self._is_ours = columns.table_name == table
         is_unchanged = columns.writer.startswith(self._writer), columns.position == sql.bindparam("before")
         self._update = sql.update(self._table).where(self._is_ours, *is_unchanged)
-        self.notes, self.position, self.complete_ms = Notes(), 0, 0
+        self.notes, self.position = Notes(), 0
         self.marks: Marks = ()
 
     def read(self, connection: sql.Connection) -> Position | None:
@@ -160,14 +159,13 @@ class PositionRow:
         self._write(connection, self._written[0], self._written[0], marks)
 
     def committed(self) -> None:
-        self.position, self.marks, self.complete_ms = self._written
+        self.position, self.marks = self._written
 
     def _write(self, connection: sql.Connection, before: int, position: int, marks: Marks) -> None:
-        complete_ms = self.notes.complete_ms  # the text may have later notes
         step = {"before": before, "position": position, "writer": self._text(marks)}
         if not connection.execute(self._update, step).rowcount:
             raise Unusable(_MOVED)
-        self._written: tuple[int, Marks, int] = position, marks, complete_ms
+        self._written: tuple[int, Marks] = position, marks
 
     def _text(self, marks: Marks) -> str:
         return f"{self._writer} {msgspec.json.encode((self.notes, marks)).decode()}"

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
-from holdfast._shared.jobs.entries import Entry
+from holdfast._admin.jobs import POLL_S
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 
 from holdfast_worker.procedures import ProcedureError, Tracker, UnfinishedError
+from holdfast_worker.write_behind.order import OUTLIVED, RETRIED
 
 RETRY_S: Final = 300.0
 RELEASE_S: Final = 30.0
@@ -62,26 +64,26 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
 
 
 async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
-    """Starts the job again, which begins with the refused writes. Returns how many are stored and refused."""
+    """Turns the refused writes into ones that are put off. Returns how many are then stored and refused."""
     if job.paused:
-        raise ProcedureError(f"job {job.path} is paused; `holdfast job resume {job.path}` also tries them")
-    await tracker.jobs.change(job)
-    if (entry := await tracker.settled(job)).phase != "running":
-        problem = await tracker.problem_of(entry)
-        tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
-    elif tried := await tracker.jobs.wait(job, _has_tried, RETRY_S):
-        entry = tried
-    if entry.phase != "running" or not _counts(entry):
-        raise ProcedureError(f"they were not all tried yet: see `holdfast job show {job.path}`")
-    return _counts(entry)
-
-
-def _has_tried(entry: Entry) -> bool:
-    return entry.phase != "running" or bool(_counts(entry))
-
-
-def _counts(entry: Entry) -> dict[str, int]:
-    return dict(entry.status.progress.details.get("retried", {})) if entry.status else {}
+        raise ProcedureError(f"job {job.path} is paused: run `holdfast job resume {job.path}` first")
+    keys: set[bytes] = set()
+    async for page in _pages(tracker, job):
+        kept = {each.key: each.refusal for each in page.changes}
+        keys.update(key for key, reason in kept.items() if not reason.startswith(NOT_YET))
+        if again := [key for key, reason in kept.items() if not reason.startswith((NOT_YET, OUTLIVED))]:
+            await tracker.client_for(job).changes.confirm(page, kept | dict.fromkeys(again, RETRIED))
+    await tracker.jobs.change(job)  # a job that starts looks for put-off writes
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + RETRY_S
+    while (entry := await tracker.settled(job)).phase == "running" and clock() < deadline:
+        left = [it.refusal async for page in _pages(tracker, job) for it in page.changes if it.key in keys]
+        if not any(reason.startswith(NOT_YET) for reason in left):
+            return {"stored": len(keys) - len(left), "refused": len(left)}
+        await asyncio.sleep(POLL_S)
+    problem = await tracker.problem_of(entry)
+    tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
+    raise ProcedureError(f"they were not all tried yet, and will be: see `holdfast job show {job.path}`")
 
 
 async def _pages(tracker: Tracker, job: Job) -> AsyncIterator[ChangePage]:

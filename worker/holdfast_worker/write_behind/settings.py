@@ -87,6 +87,27 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def prefix_bytes(self) -> bytes:
         return unquote_to_bytes(self.prefix)
 
+    @property
+    def options(self) -> dict[str, object]:
+        """What the job's creator has chosen, by the names of the command's options."""
+        mapping = self.mapping
+        fields = {each.column: ".".join(each.path) for each in mapping.sources}
+        chosen = {
+            "prefix": self.prefix,
+            "table": mapping.label,
+            "key": [each.column for each in mapping.keys],
+            "value": next((column for column, field in fields.items() if not field), ""),
+            "column": [
+                name if name == field else f"{name}={field}" for name, field in fields.items() if field
+            ],
+            "keep-prefix": mapping.keeps_prefix,
+            "devices": mapping.devices,
+            "update-only": mapping.only_updates,
+            "accept": mapping.accepts,
+            "queue-size": self.queue_bytes,
+        }
+        return {name: value for name, value in chosen.items() if value}
+
 
 class State(msgspec.Struct, kw_only=True):
     """`Run.state`, of one term.

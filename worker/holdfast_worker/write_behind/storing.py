@@ -15,6 +15,7 @@ from holdfast.changes import Change
 
 from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
 from holdfast_worker.write_behind.database.statements import Row, Verb
+from holdfast_worker.write_behind.marks import refused
 from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
@@ -29,6 +30,7 @@ PARTS: Final = 8
 ROWS_MAX: Final = 10_000
 """In a transaction. Fewer for a while after one has taken too long."""
 _ONLY_UPDATES: Final = Refusal("the job only updates rows, and deletes none")
+_WAS_REFUSED: Final = Refusal("it was refused: see `holdfast write-behind retry` and `discard`")
 _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
@@ -83,7 +85,9 @@ class Storing:
             key, _ = mark = change.key, change.removed_at
             if mark in table.marks:
                 continue
-            if not table.mapping.only_updates:
+            if refused(*mark) in table.marks:
+                refusals[key] = _WAS_REFUSED
+            elif not table.mapping.only_updates:
                 with contextlib.suppress(Misfit):
                     stage = stages.get(key, Stage.FRESH)
                     row = Row(key, "remove", table.rows.key_cells(key), stage, renews=True)
@@ -171,6 +175,8 @@ class Storing:
     def _counted(self, row: Row, change: Change) -> Row:
         if (mark := (change.key, change.counted_at)) in self.table.marks:
             return row
+        if refused(*mark) in self.table.marks:
+            raise Misfit("it includes an increment that was refused: put the right sum")
         return row._replace(
             before=self.table.rows.cells(row.key, str(change.counted_from).encode()), mark=mark
         )

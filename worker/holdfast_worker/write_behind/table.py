@@ -15,16 +15,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, get_args
 
 import sqlalchemy as sql
+from holdfast._shared.jobs.entries import decoded
 
 from holdfast_worker.database_urls import url_of
 from holdfast_worker.write_behind.database import layout, risks
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Unusable
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.database.postgresql import Postgresql
-from holdfast_worker.write_behind.database.read_back import ReadBack
+from holdfast_worker.write_behind.database.resets import resets
+from holdfast_worker.write_behind.database.sequences import Sequences
 from holdfast_worker.write_behind.database.sqlite import Sqlite
 from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
-from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.mapping import Mapping, has_columns
 from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.neighbours import Neighbours
 from holdfast_worker.write_behind.position import POSITIONS, Position, PositionRow
@@ -34,24 +36,31 @@ ROW_LOCK_MS: Final = 200
 """How long a row waits for another transaction, before it is put off."""
 SUSPECT_LOCK_MS: Final = 2
 """The same, for the rows of a transaction that has met a lock."""
+_WRITES: Final = ("write", "update", "add")
 _LOCKED: Final = Refusal("another transaction keeps the row locked, or one that it needs", is_lock=True)
 
 
 class Table:
     """See the module docstring. The constructor does not connect. All methods raise Unusable.
 
+    is_new: the job has never run, so it is refused for what a running one only reports.
+
     Attributes:
+        differences: the keys whose stored rows differ from their values, each with a column. Take them out.
         marks: those that are applied. Take out the ones that no page will have again.
         unsafe: the risks of a job that is older than their refusal.
     """
 
-    def __init__(self, url: str, mapping: Mapping, prefix: bytes, *, creates: bool) -> None:
-        self.mapping, self._prefix, self._creates = mapping, prefix, creates
+    def __init__(
+        self, url: str, mapping: Mapping, prefix: bytes, *, creates: bool, is_new: bool = False
+    ) -> None:
+        self.mapping, self._prefix, self._creates, self._is_new = mapping, prefix, creates, is_new
         self._dialect = _dialect_of(url, mapping, creates)
         self._connection: sql.Connection | None = None
         self._suspects: set[bytes] = set()  # keys whose rows may be locked
         self.neighbours = Neighbours(self._dialect, mapping)
         self.marks: set[Mark] = set()
+        self.differences: dict[bytes, str] = {}
         self.unsafe: list[str] = []
 
     def open(self) -> Position | None:
@@ -76,10 +85,14 @@ class Table:
             if not dialect.find(connection):
                 raise Unusable(f"the database has changed the name {mapping.label}: choose a shorter one")
         self._version = dialect.version(connection)
-        self._keys, targets = layout.match(mapping, dialect.columns(connection))
+        self._keys, targets = layout.match(mapping, columns := dialect.columns(connection))
+        self._paths = [source.path for source, _ in targets] + [(column.name,) for column in columns]
         self._others = [column for _, column in targets]
         self.rows = Rows(mapping, self._prefix, self._keys, targets)
-        self._read_back = ReadBack(dialect, self._keys, self._others, mapping)
+        keys = [key._replace(sequence=0) for key in self._keys] if mapping.only_updates else self._keys
+        self._sequences = Sequences(connection, [*keys, *self._others])
+        if self._is_new and self._sequences.unsafe:
+            raise Unusable("; ".join(self._sequences.unsafe))
         self._prepare(connection)
 
     def _prepare(self, connection: sql.Connection) -> None:
@@ -104,7 +117,9 @@ class Table:
 
     def _check_risks(self, jobs: Iterable[Name]) -> None:
         endangered = self.neighbours.endangered(jobs)
-        self.unsafe = self.rows.unsafe + risks.check(self.mapping, self._traits, endangered)
+        self.unsafe = (
+            self.rows.unsafe + self._sequences.unsafe + risks.check(self.mapping, self._traits, endangered)
+        )
 
     def claim(self, seen: Position | None, job: str, term: str) -> None:
         """Becomes the only writer. Take changes only after it. seen: what `open` has returned."""
@@ -117,9 +132,14 @@ class Table:
     def position(self) -> int:
         return self.position_row.position
 
+    def holds_whole(self, value: bytes) -> bool:
+        """Whether each field of the value has a column, from which a reader can load it."""
+        return not self.mapping.devices and has_columns(decoded(value, Any), self._paths)
+
     def look_around(self) -> tuple[int, dict[Name, Position]]:
-        """The time of the database in ms, and the positions of the other jobs. It locks nothing."""
+        """The time of the database in ms, and the positions of the other jobs. It locks no row."""
         with self._naming_the_cause(), self._transaction(writes=False) as connection:
+            self._check_version(connection)
             now_ms = int(connection.exec_driver_sql(self._dialect.NOW_MS).scalar_one())
             jobs = self.neighbours.jobs(connection)
         self._check_risks(jobs)
@@ -146,15 +166,19 @@ class Table:
             self.position_row.marks = tuple(self.marks)
             self.position_row.advance(connection, has_rows=bool(rows))
             self._check_version(connection)
-            refusals = {}
+            refusals, differences = {}, {}
             if rows:
                 blame.enter_context(self._blaming(rows))  # from here to the end of the commit
                 refusals = self._apply(connection, rows)
+                written = [row for row in rows if row.verb in _WRITES and row.key not in refusals]
+                self._sequences.advance(connection, [row.cells for row in written])
+                differences = self.statements.differences(connection, written)
             if marks := [row.mark for row in rows if row.mark and row.key not in refusals]:
                 self.position_row.set_marks(connection, (*self.position_row.marks, *marks))
         self._dialect.check_commit()
         self.position_row.committed()
         self.marks.update(marks)
+        self.differences |= differences
         if self._suspects:
             self._suspects.difference_update(row.key for row in rows if refusals.get(row.key) is not _LOCKED)
         return refusals
@@ -177,9 +201,8 @@ class Table:
         verbs = {row.verb for row in rows}
         for verb in (each for each in get_args(Verb) if each in verbs):
             group = [row for row in rows if row.verb == verb and row.key not in refusals]
-            has_values = group and verb not in ("remove", "find")
-            if has_values and (unfit := self._read_back.refusals(connection, [row.cells for row in group])):
-                refusals |= {group[at].key: Refusal(reason) for at, reason in unfit.items()}
+            if verb in _WRITES and (unfit := resets(connection, self.statements, group)):
+                refusals |= unfit
                 group = [row for row in group if row.key not in refusals]
             if group and (failed := self.neighbours.apply(connection, verb, group)):
                 if self._traits.interferes:

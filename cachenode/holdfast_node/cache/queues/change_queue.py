@@ -57,6 +57,8 @@ COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
 DISCARDED_KEYS_MAX: Final = 10_000
 _PASSED_PAGES_MAX: Final = 16
+EARLY_EVENTS_MAX: Final = 10_000
+"""A new queue looks so far back in the history, for the writes that it has missed."""
 
 
 class QueueAge(NamedTuple):
@@ -105,6 +107,8 @@ class ChangeQueue:
         discarded: the keys whose last change was given up. They do not count for `bytes_max`.
         forgotten_revision: writes up to it may be missing from `discarded`, which was emptied for its size.
         confirmations: how many this object has applied. Not part of the state.
+        early: the keys that were written shortly before it began and not since, with the revisions. Not part
+            of the state: a replica that lacks it knows only the keys that are still there.
     """
 
     __slots__ = (
@@ -116,6 +120,7 @@ class ChangeQueue:
         "copied",
         "copy_revision",
         "discarded",
+        "early",
         "first_revision",
         "forgotten_revision",
         "later_firsts",
@@ -135,6 +140,7 @@ class ChangeQueue:
         self.copy_revision = self.first_revision = revision
         self.later_firsts: tuple[tuple[KeyRange, int], ...] = ()
         self.replaced_revision = self.forgotten_revision = self.confirmations = 0
+        self.early: dict[bytes, int] = {}
         self.age = QueueAge()
         # For keys that had changed again when they were confirmed: range, revision and refusals of the latest
         # pages. Not part of the state: a replica that lacks it learns it from the next confirmation.
@@ -217,7 +223,7 @@ class ChangeQueue:
         may_be_loaded = not present or deadline_ms  # so it shows nothing of the last write
         if not revision and may_be_loaded and (self.forgotten_revision or lost.is_incomplete):
             return True
-        if not (revision := revision or present):
+        if not (revision := revision or self.early.get(key) or present):
             return False
         return revision <= self.forgotten_revision or (
             revision <= self.first_revision_at(key) and not is_copied
@@ -262,6 +268,8 @@ class ChangeQueue:
             changes = [change for change in changes if change[0] == PUT]
         if not changes:
             return
+        for change in changes if self.early else ():
+            self.early.pop(change[1], None)
         revision = changes[-1][2]
         self._note_arrival(stamp_ms, revision)
         if consumer.stores and level >= MARKS_LEVEL:
@@ -280,6 +288,7 @@ class ChangeQueue:
     def add_removal(self, key: bytes, revision: int, stamp_ms: int, *, hides_write: bool) -> None:
         """For a consumer that stores. The key need not have existed."""
         if self.consumer.wants(key):
+            self.early.pop(key, None)
             self._note_arrival(stamp_ms, revision)
             self.records.set(key, HEADER.pack(_GONE | DELETED, revision, 0))
             self._set_marks(key, Marks(hides_write=hides_write))
@@ -629,12 +638,24 @@ class QueuedKeyspace(Keyspace):
         self.queues, self.has_full_queue, self._queued_events = {}, False, len(self.history.events)
         for consumer in policy.consumers:
             queue = self.queues[consumer.id] = before.get(consumer.id) or ChangeQueue(consumer, self.revision)
+            if consumer.stores and consumer.id not in before:
+                queue.early = self._recent_writes(consumer)
             copy_number, queue.consumer = queue.consumer.copy_number, consumer
             if consumer.copy_number > copy_number:
                 self.revision += 1  # so that no earlier page counts as a part of the new copy
                 queue.copy_again(self.revision)
             queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
         self.note_dropped(before)
+
+    def _recent_writes(self, consumer: Consumer) -> dict[bytes, int]:
+        """Of the consumer's keys, without those that its copy will store."""
+        found: dict[bytes, int] = {}
+        for kind, key, revision, *_ in islice(reversed(self.history.events), EARLY_EVENTS_MAX):
+            if kind == PUT and consumer.wants(key):
+                record = self.buckets.get(key)
+                if not (consumer.copies and record and not HEADER.unpack_from(record)[2]):
+                    found.setdefault(key, revision)
+        return found
 
     def note_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
         """before: the queues under an earlier policy."""

@@ -83,8 +83,8 @@ _WARNINGS: Final = {
     ),
     "job-failing": "`holdfast job show {job} -n {namespace}` has the details.",
     "job-unsafe": (
-        "Repeat the command that created it with `--replace`. The job then refuses this, unless you add"
-        " `--accept RISK`. `holdfast job show {job} -n {namespace}` has its settings."
+        "If it names a risk, repeat the command that created it with `--replace`. The job then refuses this,"
+        " unless you add `--accept RISK`. `holdfast job show {job} -n {namespace}` has its settings."
     ),
     "job-lags": "Check its destination and its worker: `holdfast job show {job} -n {namespace}`.",
     "mirror-behind": (

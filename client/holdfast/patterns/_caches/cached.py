@@ -331,7 +331,9 @@ class Cached(Generic[K, V]):
         if tags:
             raise invalid("tags", "cannot be stored with `write_behind`: the table gets the value as it is")
         caller = self._caller()
-        prepared = await writer.prepare_behind(caller, name, value, self._codec, ttl, settings)
+        source = self._reader.loads_of(caller.cluster).source
+        probe = partial(self._writer.probe, caller, source, Wanted(name, key), self._loader_of_one)
+        prepared = await writer.prepare_behind(caller, name, value, self._codec, ttl, settings, probe)
         await caller.run(writer.write_behind(caller.cluster, name, prepared, wait=wait))
 
     async def remove(self, key: K, *, wait: bool = False) -> None:

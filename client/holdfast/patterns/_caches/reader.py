@@ -146,7 +146,7 @@ class Reader:
         if not entry.fits(wanted):
             return None
         try:
-            value = loader.codec.decode(entry.data, wanted.key)
+            value = loader.codec.decode(entry.data)
         except Exception:  # noqa: BLE001 - a serializer may raise anything
             return None
         left_ms = reading.ttl_ms
@@ -272,5 +272,5 @@ def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Set
             raise shared.found
     elif shared.found.shape == ticket.wanted.shape:
         with contextlib.suppress(Exception):  # as for a hit: this caller may expect another type
-            return {ticket.wanted.key: loader.codec.decode(shared.found.data, ticket.wanted.key)}
+            return {ticket.wanted.key: loader.codec.decode(shared.found.data)}
     return {}

@@ -22,6 +22,7 @@ from holdfast.patterns._loading import loads, tags
 from holdfast.patterns._loading.entries import Entry, Wanted, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
+    Loader,
     call_in_thread,
     enclosing,
     enclosing_keys,
@@ -34,9 +35,8 @@ from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhe
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import log
-from holdfast.patterns._values import django_zone
+from holdfast.patterns._values import django_zone, unloaded
 from holdfast.patterns._values.codec import Codec
-from holdfast.patterns._values.unloaded import defaults
 
 COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled lands within this time
 
@@ -149,26 +149,50 @@ class Writer:
             raise StoreError(f"{message}, see `concurrency`")
         await self.after_block(caller, scope, None)
 
-    async def _call(self, caller: Caller, key: bytes, store: partial[Any]) -> None:
+    async def _call(self, caller: Caller, key: bytes, store: partial[Any]) -> Any:
         is_thread = isinstance(caller, ThreadCaller)
         is_direct = is_thread or is_async(store.func)
         try:
             result = store() if is_direct else await call_in_thread(store, self._settings.cleanup)
             if inspect.isawaitable(result):
-                await (caller.call(lambda: result) if is_thread else result)
+                result = await (caller.call(lambda: result) if is_thread else result)
         except Exception as problem:
             raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
+        return result
+
+    # ---- writing behind ----
+
+    async def probe(self, caller: Caller, source: Source, wanted: Wanted, loader: Loader) -> Any:
+        """What the loader gives now, without caching it. None if it fails: a write needs no database."""
+        settings, slots, holder = self._settings, source.slots, object()
+        if loader.kind == "none" or source.refusal(wanted.key) or enclosing_keys(settings.prefix):
+            return None
+        call, value = partial(loader.bound([wanted])), None
+        try:
+            with contextlib.suppress(Exception), enclosing(settings.prefix, frozenset()):
+                if not await caller.run(slots.take(holder)):
+                    return None
+                if runs_in_caller(caller, loader.function, settings) and settings.timeout_s is None:
+                    result = await self._call(caller, wanted.key, call)
+                else:
+                    loading = self._call(caller.background, wanted.key, call)
+                    result = await caller.in_background(asyncio.wait_for(loading, settings.timeout_s))
+                [value] = loader.values_of(result, [wanted], settings.prefix)
+        finally:
+            caller.soon(lambda: slots.release(holder))
+        return value
 
 
 async def prepare_behind(
-    caller: Caller, key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings
-) -> tuple[bytes, int]:
+    caller: Caller, key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings,
+    probe: Callable[[], Awaitable[Any]],
+) -> tuple[bytes, int]:  # fmt: skip
     """The value as the table gets it, without a header, and its time to live. Raises BadValueError."""
     if value is None:
         raise invalid("value", "may not be None with `write_behind`: to delete the row, use `remove`")
     data, ttl = codec.encode_bare(value, key), settings.ttl_of if ttl is None else ttl
-    if codec.is_default and (own := defaults(value)):
-        doubts = codec.unloaded.doubts(key, own, await _cached(caller, key, codec))
+    if codec.is_default and (own := unloaded.defaults(value)):
+        doubts = await unloaded.doubts(own, await _cached(caller, key, codec), probe)
         data = codec.encode_bare(value, key, doubts) if doubts else data
     data = django_zone.marked(data) if codec.is_default else data
     own_ms = 0 if ttl is None else max(TTL_MS_MIN, fresh_ms(ttl(value) if callable(ttl) else ttl))

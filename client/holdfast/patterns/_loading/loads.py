@@ -190,7 +190,7 @@ class Loads:
     async def _wait_until_stored(self, turn: Turn) -> None:
         keys = [each.wanted.key for each in turn.mine if turn.is_refresh or not each.mark]
         try:
-            await wait_until_stored(self._cluster, keys, self._settings)
+            await wait_until_stored(self._cluster, keys, self._settings, is_refresh=turn.is_refresh)
         except NotStoredError as problem:
             self._counts["failures"] += 1
             if len(turn.mine) == 1:  # or those who wait for this turn would each wait as long again
@@ -394,16 +394,18 @@ def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
     return any(each.startswith(settings.prefix) or settings.prefix.startswith(each) for each in prefixes)
 
 
-async def wait_until_stored(cluster: Cluster, keys: list[bytes], settings: Settings) -> None:
-    """Raises NotStoredError."""
+async def wait_until_stored(
+    cluster: Cluster, keys: list[bytes], settings: Settings, *, is_refresh: bool = False
+) -> None:
+    """Or refused, which is final: the row is then right. Raises NotStoredError."""
     for first in range(0, len(keys), WAITS_MAX):
-        waits = [_wait(cluster, key, settings) for key in keys[first : first + WAITS_MAX]]
+        waits = [_wait(cluster, key, settings, is_refresh) for key in keys[first : first + WAITS_MAX]]
         for problem in await asyncio.gather(*waits, return_exceptions=True):
             if problem is not None:
                 raise problem
 
 
-async def _wait(cluster: Cluster, key: bytes, settings: Settings) -> None:
+async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bool) -> None:
     client = cluster.client
     unknown = f"{key!r} is not loaded, as its row may lack a write"
     if not cluster.shards.may_return_soon(key):
@@ -414,8 +416,7 @@ async def _wait(cluster: Cluster, key: bytes, settings: Settings) -> None:
     except HoldfastError as problem:
         if not is_outage(problem):
             raise
-        if problem.reason is Reason.NOT_STORED:
-            message = f"{key!r} is not loaded, as its row is outdated ({problem.message}): set or remove it"
-            raise NotStoredError(f"{message}, or see `holdfast write-behind refused`") from problem
-        if problem.reason is not Reason.UNKNOWN_CONSUMER:
+        # A refresh could cache the row just after an operator has had the write tried again.
+        is_final = problem.reason is Reason.NOT_STORED and not is_refresh
+        if not (is_final or problem.reason is Reason.UNKNOWN_CONSUMER):
             raise NotStoredError(f"{unknown}: {problem}") from problem

@@ -12,13 +12,12 @@ from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast._shared.row_json import FieldPath
 from holdfast.patterns._errors import BadValueError, ChangedValueWarning
-from holdfast.patterns._values import rows
+from holdfast.patterns._values import rows, unloaded
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equality, native_base
 from holdfast.patterns._values.default import DefaultSerializer
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported
-from holdfast.patterns._values.unloaded import Unloaded
 
 log = logging.getLogger("holdfast.patterns")
 
@@ -67,7 +66,7 @@ class Codec:
         self._own: Serializer[Any] | None = serializer if is_own else None
         self._type, self._function, self._is_batch = serializer, function, is_batch
         self._reloads = is_row and function is not None
-        self._is_row, self.unloaded = is_row, Unloaded()
+        self._is_row = is_row
         self._warned: set[str] = set()
         self._for_calls: dict[tuple[Any, int], Codec] = {}
 
@@ -106,7 +105,7 @@ class Codec:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
-    def encode_bare(self, value: Any, key: bytes, unloaded: Sequence[FieldPath] = ()) -> bytes:
+    def encode_bare(self, value: Any, key: bytes, doubts: Sequence[FieldPath] = ()) -> bytes:
         """For a table: without marks, and by default as plain JSON. Raises BadValueError."""
         if self._own is not None:
             data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
@@ -117,21 +116,21 @@ class Codec:
             )
         try:
             data = self._default.dumps_plain(value)
-            return rows.write(value, unloaded) if unloaded else data
+            return rows.write(value, doubts) if doubts else data
         except Exception as problem:
             message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {_CURE_OF_ROW}"
             raise BadValueError(message) from problem
 
-    def decode(self, data: bytes, key: bytes | None = None) -> Any:
-        """key: whose value the program gets. May raise any exception; it then counts as missing."""
+    def decode(self, data: bytes) -> Any:
+        """May raise any exception; it then counts as missing."""
         if data == ABSENT:
             return None
         if self._own is None:
             value = self._default.loads(data)
             if self._reloads and self._default.has_filled_in(data, value):
                 raise ValueError("a default would replace what its row has")
-            if self._is_row and key is not None:
-                self.unloaded.note(key, value, data)
+            if self._is_row:
+                unloaded.check(value, data)
             return value
         if data.startswith(RESERVED) and not data.startswith(ESCAPED):
             raise ValueError("another serializer has stored it")
@@ -140,8 +139,6 @@ class Codec:
     def _by_default(self, value: Any, key: bytes) -> Encoded:
         try:
             data = self._default.dumps(value)
-            if self._is_row:
-                self.unloaded.note(key, value, data)
             return Encoded(data, self._default.loads(data))
         except Exception as problem:
             reason = _reason(problem)

@@ -1,7 +1,7 @@
 """Finds the fields that a loader may have left to their defaults. The job lets those change no column.
 
-A field is in doubt if it may have its default, and had the same in the key's cached value, where nobody has
-written it on purpose. If the key has left the cache, what this process has read is used as that value.
+A field is in doubt if it may have its default, and the loader gives the same for the key. The key's cached
+value shows that, or else the loader is asked. Nothing is remembered, so earlier reads decide nothing.
 """
 
 from __future__ import annotations
@@ -10,8 +10,7 @@ import contextlib
 import dataclasses
 import functools
 import sys
-from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -21,9 +20,6 @@ from holdfast._shared.row_json import DEFAULT, FieldPath, defaults_in
 from holdfast.patterns._values import rows
 from holdfast.patterns._values.standard_types import SCALARS
 
-MADE_MAX: Final = 50_000
-"""For how many fields of keys one cache remembers what may have been a computed default."""
-_LOADS_MAX: Final = 8  # of each
 _REQUIRED: Final = object()
 _MADE: Final = object()
 """For a default that code computes, such as the time. Any content may be that."""
@@ -31,50 +27,25 @@ _Defaults = dict[FieldPath, bytes | None]
 """For each field that may have its default: its content if the default is computed."""
 
 
-class _Place(str):
-    """In a path: an index or a key, and no name of a field."""
+def check(value: Any, data: bytes) -> None:
+    """The program is to get this value, stored as `data`. Raises ValueError if doubts would be lost."""
+    if DEFAULT in data and not data.startswith(RESERVED) and len(_unsure(value, data)) < data.count(DEFAULT):
+        raise ValueError("this loader reads a field that the writer's may have left out")
 
-    __slots__ = ()
 
-
-class Unloaded:
-    """What one cache has seen of its loader. Any thread may use it."""
-
-    def __init__(self) -> None:
-        self._empty: set[FieldPath] = set()
-        self._filled: set[FieldPath] = set()
-        self._made: OrderedDict[int, tuple[int, ...]] = OrderedDict()
-
-    def note(self, key: bytes, value: Any, data: bytes) -> None:
-        """The program gets this value, stored as `data`. Raises ValueError if doubts would be lost."""
-        unsure = _unsure(value, data)
-        if data.startswith(RESERVED):
-            self._filled.update(_field(path) for path, *_ in _optional(value) if path not in unsure)
-        elif len(unsure) < data.count(DEFAULT):
-            raise ValueError("this loader reads a field that the writer's may have left out")
-        for path, content in unsure.items():
-            if content is None:
-                self._empty.add(_field(path))
-            else:
-                place, made = hash((key, path)), hash(content)
-                earlier = [each for each in self._made.get(place, ()) if each != made]
-                self._made[place] = (made, *earlier)[:_LOADS_MAX]
-                if len(self._made) > MADE_MAX:
-                    self._made.popitem(last=False)
-
-    def doubts(self, key: bytes, own: _Defaults, cached: tuple[Any, bytes] | None) -> list[FieldPath]:
-        """own: `defaults` of a value that is written. cached: the key's value, and its stored form."""
-        unfilled = self._empty - self._filled
-        before = _unsure(*cached) if cached else {path: None for path in own if _field(path) in unfilled}
-        found = []
-        for path, content in own.items():
-            # Each load computes another default, and the program may hold an earlier one.
-            earlier = self._made.get(hash((key, path)), ()) if path in before or not cached else ()
-            if (path in before and before[path] == content) or hash(content) in earlier:
-                found.append(path)
-            else:
-                self._made.pop(hash((key, path)), None)
-        return found
+async def doubts(
+    own: _Defaults, cached: tuple[Any, bytes] | None, load: Callable[[], Awaitable[Any]]
+) -> list[FieldPath]:
+    """own: `defaults` of a value that is written. cached: the key's value, and its stored form."""
+    before = _unsure(*cached) if cached else _unsure(await load(), RESERVED)
+    same = [path for path in own if path in before and before[path] == own[path]]
+    # The program has changed the others, unless each load computes them anew, as a random id.
+    computed = [path for path in own if path in before and path not in same]
+    for _ in range(2):
+        if computed:
+            earlier, before = before, _unsure(await load(), RESERVED)
+            computed = [path for path in computed if before.get(path, earlier[path]) != earlier[path]]
+    return [path for path in own if path in same or path in computed]
 
 
 def defaults(value: Any) -> _Defaults:
@@ -98,11 +69,6 @@ def _unsure(value: Any, data: bytes) -> _Defaults:
     return {path: content for path, content in defaults(value).items() if path in paths} if paths else {}
 
 
-def _field(path: FieldPath) -> FieldPath:
-    """The same for all items of a collection."""
-    return tuple(name for name in path if type(name) is not _Place)
-
-
 def _content(item: Any) -> bytes:
     with contextlib.suppress(Exception):  # so it never reaches a row
         return rows.write(item)
@@ -114,7 +80,7 @@ def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any
     if isinstance(value, dict | list | tuple):
         for place, item in value.items() if isinstance(value, dict) else enumerate(value):
             if type(item) not in SCALARS:
-                yield from _optional(item, (*path, _Place(rows.name_of(place))))
+                yield from _optional(item, (*path, rows.name_of(place)))
     for name, written, default in _fields(value.__class__):
         item, given = getattr(value, name, None), getattr(value, "__pydantic_fields_set__", None)
         if default is not _REQUIRED:

@@ -35,7 +35,7 @@ from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing
 
 STILL_S: Final = 3.0
-"""A job that runs changes its notes sooner."""
+"""A job that has changes writes its notes sooner."""
 LACKS_MAX, LACKS_BYTES_MAX = 100, 8192
 """Every transaction writes these keys."""
 SHOWN_CHARACTERS_MAX: Final = 1024
@@ -55,6 +55,7 @@ class Claim:
         self.state = msgspec.convert(run.state, State)
         self._comparison: Comparison | None = None
         self._copied_ms = 0  # of the latest page of a copy
+        self._noted_fence: bool | None = None  # None: no round has ended
         self._lacks: set[bytes] = set()
         self._lacked: tuple[bytes, ...] | None = ()  # by the claim before, until a round has ended
         self._reach = Reach(
@@ -290,7 +291,7 @@ class Claim:
             self._lacks.difference_update(keys)
 
     def note_round(self, complete_ms: int) -> bool:
-        """All ranges have ended a round. Returns whether the state must be saved."""
+        """All ranges have ended a round. Returns whether the notes and the state must be written now."""
         state, self._lacked = self.state, ()
         # Only the next round proves that the last pages of a copy are confirmed, and will not come again.
         if has_ended := state.is_copying and complete_ms > self._copied_ms:
@@ -298,7 +299,8 @@ class Claim:
             state.is_copying = state.compares = False
             self._comparison = None
         self._publish(complete_ms=complete_ms)
-        return has_ended
+        before, self._noted_fence = self._noted_fence, self._table.position_row.notes.is_fenced
+        return has_ended or before != self._noted_fence
 
     def _publish(self, **notes: object) -> None:
         row = self._table.position_row

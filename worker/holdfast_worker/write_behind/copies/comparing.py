@@ -21,6 +21,7 @@ from holdfast.units import EVERYWHERE
 
 from holdfast_worker.write_behind.copies.ages import Ages, Current
 from holdfast_worker.write_behind.copies.reading import Likeness, keys_after, likenesses
+from holdfast_worker.write_behind.mapping import has_columns
 from holdfast_worker.write_behind.settings import Settings
 from holdfast_worker.write_behind.storing import Storing, is_data
 
@@ -176,7 +177,7 @@ class Comparison:
             return False
         paths = [source.path for source in self._mapping.sources] or [()]
         is_expendable = change.ttl_ms > 0 or likeness == "missing" or change.value is None
-        return is_expendable or _has_columns(decoded(change.value, Any), paths)
+        return is_expendable or has_columns(decoded(change.value, Any), paths)
 
     async def _note_deletion(self, change: Change) -> None:
         if not _is_queued(change):
@@ -234,12 +235,3 @@ class Comparison:
 
 def _is_queued(change: Change) -> bool:
     return bool(change.refusal) or not change.copied
-
-
-def _has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
-    """Whether these paths of fields cover all of a JSON value."""
-    if () in paths:
-        return True
-    return isinstance(value, dict) and all(
-        _has_columns(field, [path[1:] for path in paths if path[0] == name]) for name, field in value.items()
-    )

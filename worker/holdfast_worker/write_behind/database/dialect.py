@@ -39,6 +39,7 @@ class Refusal(NamedTuple):
         may_cascade: it will pass at Stage.SETTLED.
         is_lock: it may pass when another transaction has ended.
         is_held: its removal has run, and the row must stay away until earlier children are decided.
+        number: that of the row, without which the key's increments began.
     """
 
     reason: str
@@ -47,6 +48,7 @@ class Refusal(NamedTuple):
     may_cascade: bool = False
     is_lock: bool = False
     is_held: bool = False
+    number: int | None = None
 
 
 class Rejected(Exception):
@@ -65,7 +67,6 @@ class Traits(NamedTuple):
     Attributes:
         width: the number of its columns.
         interferes: a statement may do other things than its text shows.
-        may_alter: a trigger can change the row that is written.
         soft_deletes: the text of a trigger or rule shows that it updates instead of deleting.
         has_policies: row-level security applies to the worker.
         can_count: `counting` works.
@@ -73,7 +74,6 @@ class Traits(NamedTuple):
 
     width: int
     interferes: bool
-    may_alter: bool
     soft_deletes: bool
     has_policies: bool = False
     hides_rows: bool = False
@@ -89,12 +89,14 @@ class Dialect(abc.ABC):
         LOCKING: the clause by which a query locks its rows.
         SHARING: that by which it skips the rows for which a foreign key would wait.
         NOW_MS: the query for the time.
+        WRITTEN: whether this transaction has written the row `stored`. Empty: `counting` tells that.
     """
 
     TYPES: ClassVar[dict[str, str]]
     LOCKING: ClassVar[str]
     SHARING: ClassVar[str]
     NOW_MS: ClassVar[str]
+    WRITTEN: ClassVar[str] = ""
     engine: sql.Engine
 
     def __init__(self, schema: str, table: str) -> None:

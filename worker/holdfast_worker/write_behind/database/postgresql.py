@@ -43,8 +43,9 @@ _FIND: Final = """
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass(%s)
 """
 _VERSION: Final = """
-    SELECT string_agg(concat_ws(' ', attrelid, attname, atttypid, atttypmod, attnotnull, atthasdef), ','
-        ORDER BY attnum), concat(
+    SELECT string_agg(concat_ws(' ', attrelid, attname, atttypid, atttypmod, attnotnull, attidentity,
+        (SELECT oid FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)),
+        ',' ORDER BY attnum), concat(
         (SELECT (count(*), max(oid)) FROM pg_trigger), (SELECT (count(*), max(oid)) FROM pg_rewrite),
         (SELECT array_agg(xmin) FROM pg_policy WHERE polrelid = %(table)s), row_security_active(%(table)s),
         (SELECT count(*) FROM pg_inherits WHERE inhparent = %(table)s), current_setting('track_counts'))
@@ -58,7 +59,7 @@ _PARTS: Final = """(
     ) TABLE parts
 )"""
 """A table and its partitions. Servers before version 12 have no pg_partition_tree."""
-# The bits of tgtype: 1 for each row, 2 before, 4 insert, 8 delete, 16 update.
+# The bits of tgtype: 1 for each row, 2 before, 8 delete.
 _TRAITS: Final = rf"""
     WITH triggers AS (
         SELECT tgtype, prosrc, tginitdeferred FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid
@@ -73,7 +74,6 @@ _TRAITS: Final = rf"""
     )
     SELECT (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
         EXISTS (TABLE triggers) OR EXISTS (TABLE rules) OR has_policies OR has_heirs,
-        EXISTS (SELECT FROM triggers WHERE tgtype & 3 = 3 AND tgtype & 20 > 0),
         EXISTS (SELECT FROM rules WHERE ev_type = '4' AND is_instead AND updates) OR EXISTS (
             SELECT FROM triggers WHERE tgtype & 11 = 11 AND prosrc ~* '\mupdate\s.*\mreturn\s+null\M'),
         has_policies,
@@ -150,6 +150,9 @@ class Postgresql(Dialect):
     LOCKING = "FOR NO KEY UPDATE"
     SHARING = "FOR KEY SHARE SKIP LOCKED"
     NOW_MS = "SELECT 1000 * extract(epoch FROM clock_timestamp())"
+    # Also in a subtransaction. No other transaction that is in progress has visible rows.
+    WRITTEN = """CASE WHEN age(stored.xmin) BETWEEN -100000 AND 0
+        THEN txid_status(txid_current() - age(stored.xmin)) = 'in progress' END"""
 
     def __init__(self, url: sql.URL, schema: str, table: str) -> None:
         super().__init__(schema, table)

@@ -20,7 +20,6 @@ def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[s
         "inheritance": traits.has_heirs and "has tables that inherit from it",
         # Other jobs refuse these at the write.
         "cascades": is_old and removes and endangered and f"cascades into {', '.join(endangered)}",
-        "changing-triggers": is_old and traits.may_alter and "has a trigger that can change its rows",
         "spreading-triggers": is_old and traits.interferes and "has triggers, rules or policies",
     }
     found = {

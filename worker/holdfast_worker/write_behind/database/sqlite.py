@@ -7,8 +7,9 @@ import contextlib
 import json
 import re
 import sqlite3
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
@@ -58,7 +59,7 @@ class Sqlite(Dialect):
         super().__init__("", table)
         self._path = Path(url.database or "").absolute()
         self._creates = creates and url.query.get("mode") != "rw"
-        self._counted: dict[int, list[object]] = defaultdict(list)
+        self._counted: list[tuple[int, object]] = []
         self.engine = sql.create_engine("sqlite://", poolclass=sql.NullPool, creator=self._connect)
 
     def _connect(self) -> sqlite3.Connection:
@@ -72,7 +73,7 @@ class Sqlite(Dialect):
         except sqlite3.Error:
             connection.close()
             raise
-        connection.create_function("holdfast_count", -1, lambda at, *key: self._counted[at].append(key))
+        connection.create_function("holdfast_count", -1, lambda at, *key: self._counted.append((at, key)))
         self._file = self._path.stat().st_ino
         return connection
 
@@ -100,11 +101,9 @@ class Sqlite(Dialect):
     def traits(self, connection: sql.Connection) -> Traits:
         query = "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
         triggers = connection.exec_driver_sql(query, (self.table,)).scalars().all()
-        updates = re.compile(rf"(?i)\bUPDATE\W+{re.escape(self.table)}\W+SET\b")
         return Traits(
             width=len(self.columns(connection)),
             interferes=bool(triggers),
-            may_alter=any(updates.search(each) and not _SOFT_DELETE.search(each) for each in triggers),
             soft_deletes=any(map(_SOFT_DELETE.search, triggers)),
         )
 
@@ -187,10 +186,11 @@ class Sqlite(Dialect):
         self._counted.clear()
         counts: Counter[Event] = Counter()
         yield counts
-        rows, own = {each: self._counted[at] for at, each in enumerate(events)}, ("", self.table)
-        counts.update({each: len(found) for each, found in rows.items()})
-        # A trigger can fill a column of its own row only by another UPDATE.
-        counts[own, "UPDATE"] = len({*rows.get((own, "UPDATE"), ())} - {*rows.get((own, "INSERT"), ())})
+        counts.update(events[at] for at, _ in self._counted)
+        # A trigger can fill a column of its own row only by another UPDATE, which follows the job's at once.
+        own = "", self.table
+        written = (row for at, row in self._counted if events[at] in ((own, "INSERT"), (own, "UPDATE")))
+        counts[own, "UPDATE"] = len(list(groupby(written))) - counts[own, "INSERT"]
         for at in range(len(events)):
             connection.exec_driver_sql(f"DROP TRIGGER temp.holdfast_{at}")
 

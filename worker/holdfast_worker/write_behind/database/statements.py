@@ -3,12 +3,15 @@
 Invariants:
 - A statement touches a row only if the stored key has the same bytes.
 - An existing row meets nothing that is meant for new ones: no default, sequence or trigger of INSERT.
+- A statement names no column whose field the value lacks.
 - Where triggers, rules or policies may interfere, counts prove nothing, and the rows are read back.
 """
 # ruff: noqa: S608 - names are quoted
 
 from __future__ import annotations
 
+import re
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, Literal, NamedTuple
 
@@ -19,6 +22,7 @@ from holdfast_worker.write_behind.database.links import Parent
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.values.cells import Column
+from holdfast_worker.write_behind.values.rows import Inexact
 
 Verb = Literal["remove", "write", "update", "add", "find"]
 """What happens to a row. `write` is `update` or `add`, whichever applies. `find` only expects a row."""
@@ -27,9 +31,6 @@ Refused = dict[bytes, Refusal]
 _SKIPPED: Final = Refusal("a trigger, rule or policy of the table has skipped the row")
 _KEPT: Final = Refusal(
     "a trigger, rule or policy of the table keeps the row; if that is how it deletes, --accept soft-deletes"
-)
-_ALTERED: Final = Refusal(
-    "a trigger of the table would store other values: write those, or give the job --accept changing-triggers"
 )
 _OVERTAKEN: Final = Refusal("another transaction has just added or deleted the row", may_be_order=True)
 _MISSING: Final = Refusal("the key has no row, and the job only updates rows", may_be_order=True)
@@ -68,8 +69,8 @@ class Statements:
         others: Sequence[Column],
         traits: Traits,
     ) -> None:
-        self._dialect, self._keys, self._others, self._traits = dialect, keys, others, traits
-        self._may_alter = mapping.allows("changing-triggers")
+        self._dialect, self._mapping, self._keys, self._others = dialect, mapping, keys, others
+        self.columns, self.traits = [*keys, *others], traits
         self._may_keep = traits.soft_deletes if mapping.accepts is None else mapping.allows("soft-deletes")
         self.fills_all = len(keys) + len(others) == traits.width
         self._table = f"{dialect.name} AS stored"
@@ -77,8 +78,9 @@ class Statements:
         self._cells = cells = [dialect.cell(at, each) for at, each in enumerate((*keys, *others))]
         self._equal = " AND ".join(f"{stored[at]} = {cells[at]}" for at in range(len(keys)))
         self._own = f"{self._equal} AND {self._is_spelled(stored)}"
-        same = {at: dialect.same(each, stored[at], cells[at]) for at, each in enumerate(others, len(keys))}
-        self._same = " AND ".join([self._own, *same.values()])
+        self._same = same = {
+            at: dialect.same(each, stored[at], cells[at]) for at, each in enumerate(others, len(keys))
+        }
         self._unused = " AND ".join(
             [self._own, *(f"({it} OR {stored[at]} IS NULL)" for at, it in same.items())]
         )
@@ -104,7 +106,7 @@ class Statements:
         }
         if settings:
             texts["update"] = f"{update} WHERE {self._own}"
-        if settings and not self._traits.interferes and self.fills_all:
+        if settings and not self.traits.interferes and self.fills_all:
             texts["write"] = f"""
                 {insert} {conflict} DO UPDATE SET {", ".join(f"{it} = excluded.{it}" for it in names[count:])}
                 WHERE """ + " AND ".join(
@@ -122,7 +124,47 @@ class Statements:
 
     def differing(self, connection: sql.Connection, rows: Sequence[Sequence[Any]]) -> list[int]:
         """The indexes of the rows that the table does not have with these cells."""
-        return [at for (at,) in self._dialect.select(connection, rows, f"NOT {self._exists(self._same)}")]
+        is_same = self._exists(" AND ".join([self._own, *self._same.values()]))
+        return [at for (at,) in self._dialect.select(connection, rows, f"NOT {is_same}")]
+
+    def other_values(
+        self, connection: sql.Connection, rows: Sequence[Sequence[Any]], at: int
+    ) -> Sequence[Any]:
+        """For the rows whose column has a value other than this cell: their index, and that value."""
+        if not rows:
+            return []
+        stored = self._stored[at]
+        value = f"CAST({stored} AS text)" if self.columns[at].cast else stored
+        other = f"(SELECT {value} FROM {self._table} WHERE {self._own} AND NOT ({self._same[at]}))"
+        return self._dialect.select(connection, rows, f"{other} IS NOT NULL", other)
+
+    def differences(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, str]:
+        """For rows that were just written: the name of a column that has something other than its field."""
+        found = {
+            row.key: row.cells.rounded[0] for row in rows if type(row.cells) is Inexact and row.cells.rounded
+        }
+        same = dict(self._same)
+        for at in (at for at in same if self.columns[at].is_doubtful):  # `same` would convert the cell too
+            is_interval = self.columns[at].kind == "interval"
+            given = self._cells[at] if is_interval else self._dialect.given(at)
+            same[at] = f"concat({self._stored[at]}) = concat({given})"
+        if not self.traits.interferes and same == self._same:
+            rows = [row for row in rows if _missing(row)]
+        if rows and same:
+            cases = " ".join(f"WHEN NOT ({condition}) THEN {at}" for at, condition in same.items())
+            first = f"(SELECT CASE {cases} END FROM {self._table} WHERE {self._own} LIMIT 1)"
+            cells = [row.cells for row in rows]
+            for index, at in self._dialect.select(connection, cells, f"{first} IS NOT NULL", first):
+                found[rows[index].key] = self.columns[at].name
+        return found
+
+    def has_written_only(self, connection: sql.Connection, rows: Sequence[Row]) -> bool:
+        """Whether triggers have updated only their own rows. False: unknown. It reads the whole table."""
+        written, cells = self._dialect.WRITTEN, [row.cells for row in rows]
+        if not written or self.traits.has_policies or (len(rows) > 1 and self.differing(connection, cells)):
+            return False  # the trigger of one of these rows may have changed another
+        count = connection.exec_driver_sql(f"SELECT count(*) FROM {self._table} WHERE {written}").scalar()
+        return count == len(self._where(connection, rows, self._exists(f"{self._own} AND {written}")))
 
     def present(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
         return self._where(connection, rows, self._exists(self._own))
@@ -145,7 +187,7 @@ class Statements:
 
     def locked(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
         """Those that another transaction has locked. It locks the others."""
-        if not rows or self._traits.has_policies:  # a row that may not be updated would look locked
+        if not rows or self.traits.has_policies:  # a row that may not be updated would look locked
             return []
         is_free = self._exists(f"{self._own} {self._dialect.LOCKING} SKIP LOCKED")
         return self._where(connection, rows, f"{self._exists(self._own)} AND NOT {is_free}")
@@ -174,6 +216,19 @@ class Statements:
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
         """Returns the rows on which it has not had its effect. Triggers may have had others."""
+        groups: dict[frozenset[int], list[Row]] = defaultdict(list)
+        for row in rows:
+            groups[_missing(row)].append(row)
+        refusals = self._apply(connection, verb, groups.pop(frozenset(), []))
+        for missing, group in groups.items():
+            named = [at for at in range(len(self.columns)) if at not in missing]
+            others = [self.columns[at] for at in named[len(self._keys) :]]
+            narrow = Statements(self._dialect, self._mapping, self._keys, others, self.traits)
+            narrowed = [row._replace(cells=[row.cells[at] for at in named]) for row in group]
+            refusals |= narrow.apply(connection, verb, narrowed)
+        return refusals
+
+    def _apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
         counters = [row for row in rows if row.before is not None]
         if not counters:
             return self._verify(connection, verb, rows, self._run(connection, verb, rows))
@@ -183,6 +238,9 @@ class Statements:
         unused = {counters[at].key for (at,) in found}
         new = [row for row in counters if row.key not in unused]
         refusals = {row.key: _RESTARTED for row in self.present(connection, new)}
+        for at, number in self.other_values(connection, [row.before or () for row in new], len(self._keys)):
+            if re.fullmatch(r"-?[0-9]{1,19}", str(number)):
+                refusals[new[at].key] = _RESTARTED._replace(number=int(number))
         changed = self._run(
             connection, verb, [row for row in rows if row.before is None or row.key in unused]
         )
@@ -196,34 +254,26 @@ class Statements:
         if not rows or verb != "write":
             return 0
         updated = self._run(connection, "update", rows)
-        is_all = updated == len(rows) and not self._traits.interferes
+        is_all = updated == len(rows) and not self.traits.interferes
         return updated if is_all else updated + self._run(connection, "add", rows)
 
     def _verify(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row], changed: int) -> Refused:
-        if changed == len(rows) and not self._traits.interferes:
+        if changed == len(rows) and not self.traits.interferes:
             return {}
         if verb == "remove":
             left = self._where(connection, rows, self._exists(self._equal))
             kept = {} if self._may_keep else {row.key: _KEPT for row in left}
             return kept | self._misspelled(connection, left)
-        skipped = _SKIPPED if self._traits.interferes else _OVERTAKEN
-        sets_values = verb in ("write", "update")
-        wrong = (
-            [rows[at] for at in self.differing(connection, [r.cells for r in rows])] if sets_values else rows
-        )
-        absent = self._where(connection, wrong, f"NOT {self._exists(self._own)}")
+        skipped = _SKIPPED if self.traits.interferes else _OVERTAKEN
+        absent = self._where(connection, rows, f"NOT {self._exists(self._own)}")
         refusals = {row.key: _MISSING if verb in ("update", "find") else skipped for row in absent}
         refusals |= self._misspelled(connection, absent)
-        for row in wrong if sets_values else ():
-            if row.key in refusals:
-                continue
-            if changed + len(absent) >= len(rows):
-                if self._traits.interferes and not self._may_alter:
-                    refusals[row.key] = _ALTERED
-            elif len(rows) > 1 and self._traits.interferes and self._may_alter:
+        if verb in ("write", "update") and changed + len(absent) < len(rows):
+            present = [row for row in rows if row.key not in refusals]
+            wrong = self.differing(connection, [row.cells for row in present])
+            if wrong and len(rows) > 1 and self.traits.interferes:
                 raise Rejected(skipped)  # only fewer rows show which are skipped, and which changed
-            else:
-                refusals[row.key] = skipped
+            refusals |= {present[at].key: skipped for at in wrong}
         return refusals
 
     def _misspelled(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
@@ -239,3 +289,7 @@ class Statements:
                 for index, other in dialect.select(connection, keys, f"{text} <> {dialect.given(at)}", text):
                     refusals[rows[index].key] = Refusal(f"{key.label} {flaw.format(other)}")
         return refusals
+
+
+def _missing(row: Row) -> frozenset[int]:
+    return frozenset(row.cells.missing if type(row.cells) is Inexact else ())

@@ -1,7 +1,7 @@
 """Turns a JSON value into what a column stores, or explains why it does not fit.
 
-Databases round numbers, cut times and blanks, and take "007" for 7, all without an error. So each value is
-checked here first. Types that are not known here get text, and read_back.py sees what becomes of it.
+Databases cut blanks and zones, and take "007" for 7, all without an error. So each value is checked here
+first. Rounding is the database's right: the checks only find out that it will happen.
 """
 
 from __future__ import annotations
@@ -40,11 +40,17 @@ _RANGE: Final = re.compile(r"[\[(]({0}),({0})[\])]".format(_PART % r"\]"), re.DO
 _QUOTING: Final = re.compile(r'\\(.)|"((?:[^"\\]|\\.|"")*+)"', re.DOTALL)
 _ESCAPE: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-_ROUNDED: Final = "would be rounded; a job with --round allows that"
 
 
 class Misfit(Exception):
-    """A value that its column cannot hold unchanged. The text gives the reason."""
+    """A value that its column cannot hold. The text gives the reason."""
+
+
+class Rounded(Misfit):
+    """It fits only a column that has `may_round`."""
+
+    def __init__(self) -> None:
+        super().__init__("would be rounded")
 
 
 class Column(NamedTuple):
@@ -55,7 +61,10 @@ class Column(NamedTuple):
         kind: a name in CONVERTERS.
         size: the most characters of a text, bits of a number, or digits after the point. None: any.
         cast: the SQL type that reads its text, without a size. Empty in SQLite.
-        is_required: NOT NULL, and without a default.
+        is_required: NOT NULL, and neither a default nor a trigger can fill it.
+        default: the cell for its default, if that is a constant.
+        is_computed: its default is no constant.
+        sequence: the oid of the sequence that gives its default. 0: there is none.
         primary_place: in the primary key, from 1.
         is_key_part: it is one of several that get the key.
         is_doubtful: only the database knows whether it keeps a value.
@@ -73,6 +82,9 @@ class Column(NamedTuple):
     cast: str = ""
     is_array: bool = False
     is_required: bool = False
+    default: Any = None
+    is_computed: bool = False
+    sequence: int = 0
     primary_place: int = 0
     is_key_part: bool = False
     is_doubtful: bool = False
@@ -81,6 +93,7 @@ class Column(NamedTuple):
     parts: tuple[Column, ...] = ()
     orm_kind: str = ""
     zone: str | None = None
+    may_round: bool = False
 
     @property
     def label(self) -> str:
@@ -173,22 +186,24 @@ def _decimals(number: Decimal) -> int:
     return -int(exponent) - zeros if number else -1000
 
 
-def _integer(value: Any, column: Column, job: Mapping) -> int:
+def _integer(value: Any, column: Column, job: Mapping) -> float | str:
     bound = 1 << (column.size or 64) - 1
     if type(value) is not int and (type(value) is not bool or column.cast):  # SQLite's true is 1
         value = _exact(value)
-        if _decimals(value) > 0 and not job.rounds:
-            raise Misfit(_ROUNDED)
+        if _decimals(value) > 0 and not (column.cast or job.rounds):  # SQLite keeps the fraction
+            return _float(value, column, job)
+        if _decimals(value) > 0 and not column.may_round:
+            raise Rounded
         value = value.to_integral_value("ROUND_HALF_UP")
     if not -bound <= value < bound:
         raise Misfit("is out of range")
     return int(value)
 
 
-def _decimal(value: Any, column: Column, job: Mapping) -> str:
+def _decimal(value: Any, column: Column, _: Mapping) -> str:
     number = _exact(value)
-    if column.size is not None and not job.rounds and _decimals(number) > column.size:
-        raise Misfit(_ROUNDED)
+    if column.size is not None and not column.may_round and _decimals(number) > column.size:
+        raise Rounded
     return str(number)
 
 
@@ -200,13 +215,13 @@ def _float(value: Any, column: Column, job: Mapping) -> float | str:
     stored = given = float(number)
     if column.size == 32:
         stored = struct.unpack("f", struct.pack("f", given))[0] if abs(given) < 3.4028235e38 else math.inf
-    if math.isinf(stored):
+    if math.isinf(stored) or (number and not stored and not job.rounds):
         raise Misfit("is out of range")
-    if job.rounds or Decimal(repr(stored)) == number:
+    if column.may_round or Decimal(repr(stored)) == number:
         return stored
     digits = number.adjusted() + (0 if type(value) is int else _decimals(number))
     if Decimal(f"{stored:.{min(digits, 800)}e}") != number:
-        raise Misfit(_ROUNDED)
+        raise Rounded
     return stored
 
 
@@ -221,7 +236,7 @@ def _date(value: Any, *_: Any) -> str:
     return str(_parsed(date.fromisoformat, value, "2030-01-31"))
 
 
-def _time(value: Any, column: Column, job: Mapping) -> str:
+def _time(value: Any, column: Column, _: Mapping) -> str:
     if column.kind.startswith("timestamp"):
         moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
     else:
@@ -233,9 +248,13 @@ def _time(value: Any, column: Column, job: Mapping) -> str:
     if not column.kind.endswith("tz") and moment.utcoffset():
         raise Misfit("would lose its time zone")
     fraction = _FRACTION.search(value)
-    if fraction and not job.rounds and len(fraction[1]) > (6 if column.size is None else column.size):
-        raise Misfit(_ROUNDED)
-    return str(moment.isoformat())
+    if not fraction or len(fraction[1]) <= (6 if column.size is None else column.size):
+        return str(moment.isoformat())
+    if not column.may_round:
+        raise Rounded
+    if not column.cast:  # Python cuts nanoseconds, as it does for an ORM
+        return str(moment.isoformat())
+    return re.sub(r"\.\d+", f".{fraction[1]}", moment.isoformat(timespec="microseconds"), count=1)
 
 
 def _array(value: Any, column: Column, job: Mapping) -> str:
@@ -261,8 +280,8 @@ def _interval(value: Any, column: Column, job: Mapping) -> str:
     text = _text(value, column._replace(size=None), job)
     if column.size is not None and _NUMBER_TO_SQLITE.fullmatch(text):  # its fields would choose the unit
         raise Misfit("has no unit")
-    if not job.rounds and _INEXACT_SPAN.search(text):
-        raise Misfit(_ROUNDED)
+    if not column.may_round and _INEXACT_SPAN.search(text):
+        raise Rounded
     if re.fullmatch(r"-P[\d.A-Z]+", text):  # PostgreSQL wants a sign for each number
         return re.sub(r"[\d.]+", r"-\g<0>", text[1:])
     return text
@@ -278,7 +297,7 @@ def _range(value: Any, column: Column, job: Mapping) -> str:
         if not (found := _RANGE.match(text, start.start())):
             raise Misfit("is no range like [1,5)")
         for bound in found.groups():
-            _check_part(bound, column.parts[0], job)
+            _check_part(bound, column.parts[0]._replace(may_round=column.may_round), job)
         at = found.end()
     return text
 
@@ -288,7 +307,7 @@ def _composite(value: Any, column: Column, job: Mapping) -> str:
     if not re.fullmatch(rf"\((?:{_FIELD.pattern}){{{len(column.parts) or 1}}}", text.strip(), re.DOTALL):
         raise Misfit(f"is no string like ({','.join(part.name for part in column.parts)})")
     for field, part in zip(_FIELD.findall(text.strip(), 1), column.parts, strict=False):
-        _check_part(field, part, job)
+        _check_part(field, part._replace(may_round=column.may_round), job)
     return text
 
 
@@ -299,6 +318,8 @@ def _check_part(literal: str, part: Column, job: Mapping) -> None:
     if text.lower() not in ("", "infinity", "-infinity") and part.kind not in ("boolean", "bytes", "json"):
         try:
             CONVERTERS[part.kind](text, part, job)
+        except Rounded:
+            raise
         except Misfit as why:
             raise Misfit(f"has a part of type {part.type} that {why}") from None
 

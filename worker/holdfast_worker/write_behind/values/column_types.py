@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.values.cells import Column
 
+# The bits of tgtype: 1 for each row, 2 before, 4 insert.
 _ATTRIBUTES: Final = """
     SELECT attname, atttypid, atttypmod,
-        attnotnull AND NOT (atthasdef OR attidentity <> '' OR typdefault IS NOT NULL),
-        (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p')
+        attnotnull AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = attrelid AND tgtype & 7 = 7),
+        (SELECT array_position(conkey, attnum) FROM pg_constraint
+            WHERE conrelid = attrelid AND contype = 'p'),
+        CASE WHEN attidentity <> '' THEN 'nextval()'
+            ELSE coalesce(pg_get_expr(adbin, adrelid), typdefault) END,
+        (SELECT min(seqrelid) FROM pg_sequence WHERE seqrelid IN (
+            SELECT refobjid FROM pg_depend WHERE classid = CAST('pg_attrdef' AS regclass) AND objid = d.oid
+            UNION SELECT objid FROM pg_depend WHERE refclassid = CAST('pg_class' AS regclass)
+                AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'))
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+        LEFT JOIN pg_attrdef d ON adrelid = attrelid AND adnum = attnum
     WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
+_CONSTANT: Final = re.compile(r"(?i)([+-]?[\d.]+|true|false|null|x?'([^']|'')*')(::[^()']+(\([\d,]+\))?)?")
 # By to_jsonb, because servers before version 14 have no rngmultitypid.
 _TYPE: Final = """
     SELECT format_type(t.oid, %s) AS shown, quote_ident(nspname) || '.' || quote_ident(typname) AS name,
@@ -61,10 +72,25 @@ def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool 
     """Those of a table, or the fields of a composite type."""
     attributes = connection.exec_driver_sql(_ATTRIBUTES, (relation,)).all()
     types = {each: _type(connection, *each, is_nested) for each in {(row[1], row[2]) for row in attributes}}
-    return [
-        types[oid, modifier]._replace(name=name, is_required=is_required, primary_place=place or 0)
-        for name, oid, modifier, is_required, place in attributes
-    ]
+    columns = []
+    for name, oid, modifier, is_required, place, default, sequence in attributes:
+        column = types[oid, modifier]._replace(name=name, is_required=is_required, primary_place=place or 0)
+        if sequence and default.startswith("nextval(") and column.kind in ("integer", "decimal"):
+            column = column._replace(sequence=sequence)
+        columns.append(_with_default(connection, column, default))
+    return columns
+
+
+def _with_default(connection: sql.Connection, column: Column, default: str | None) -> Column:
+    """default: its SQL."""
+    if default is None:
+        return column
+    if not _CONSTANT.fullmatch(default):
+        return column._replace(is_required=False, is_computed=True)
+    if column.cast:
+        default = f"CAST(CAST({default.replace('%', '%%')} AS {column.cast}) AS text)"
+    cell = connection.exec_driver_sql(f"SELECT {default}").scalar()
+    return column._replace(is_required=False, default=cell)
 
 
 def _type(connection: sql.Connection, oid: int, modifier: int, is_nested: bool) -> Column:
@@ -122,20 +148,19 @@ def spelled(key: Column, value: str) -> str:
 
 
 def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
-    query = 'SELECT name, type, "notnull" AND dflt_value IS NULL, pk FROM pragma_table_info(?)'
+    query = 'SELECT name, type, "notnull", pk, dflt_value FROM pragma_table_info(?)'
     found = connection.exec_driver_sql(query, (table,)).all()
     tables = connection.exec_driver_sql("PRAGMA main.table_list")  # unknown where STRICT is
     is_strict = tables.returns_rows and any(row.name == table and row.strict for row in tables.all())
     has_one_key = sum(bool(row.pk) for row in found) == 1
     columns = []
-    for name, declared, is_required, place in found:
+    for name, declared, is_required, place, default in found:
         kind = next(kind for part, kind in _KINDS_OF_SQLITE if part in declared.upper())
         if not declared or (is_strict and declared.upper() == "ANY"):
             kind = "untyped"
         is_rowid = place and has_one_key and declared.upper() == "INTEGER"
-        columns.append(
-            Column(name, declared, kind, is_required=is_required and not is_rowid, primary_place=place)
-        )
+        column = Column(name, declared, kind, is_required=is_required and not is_rowid, primary_place=place)
+        columns.append(_with_default(connection, column, default))
     query = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
     definition, migrations = (
         connection.exec_driver_sql(query, (name,)).scalar() or "" for name in (table, "django_migrations")

@@ -25,7 +25,7 @@ from holdfast._shared.row_json import (
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
-from holdfast_worker.write_behind.values.cells import Column, Misfit, converter_of
+from holdfast_worker.write_behind.values.cells import Column, Converter, Misfit, Rounded, converter_of
 from holdfast_worker.write_behind.values.json_values import (
     MISSING,
     Marked,
@@ -45,19 +45,21 @@ _STRICT: Final = Mapping("", accepts=())
 _Default = tuple[int, FieldPath, FieldPath]
 
 
-class Incomplete(list[Any]):
-    """The cells of a value that lacks fields, or has defaults in their place.
+class Inexact(list[Any]):
+    """The cells of a value from which its row may differ.
 
     Attributes:
-        missing: the paths of fields, by the index of their cell.
-        defaults: for each, the index of its cell, its path, and the part of that inside the cell.
+        missing: the paths of the fields that it lacks, by the index of their cell. No statement names those.
+        defaults: the fields that a loader may have left out. For each, the index of its cell, its path, and
+            the part of that inside the cell.
+        rounded: the names of the columns that will round.
+        is_loaded: a missing field may be one that a loader has left out.
     """
 
-    def __init__(
-        self, cells: list[Any], missing: dict[int, FieldPath], defaults: list[_Default], *, has_defaults: bool
-    ) -> None:
-        super().__init__(cells)
-        self.missing, self.defaults, self.has_defaults = missing, defaults, has_defaults
+    missing: dict[int, FieldPath]
+    defaults: list[_Default]
+    rounded: list[str]
+    is_loaded: bool
 
 
 class Rows:
@@ -106,7 +108,7 @@ class Rows:
 
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
         """Those of the key, and one for each source. Raises Misfit."""
-        cells, missing = self.key_cells(key), {}
+        cells, missing, rounded = self.key_cells(key), {}, list[str]()
         value, zone = split_zone(value)
         if self._devices:
             root = self._device(key, value)
@@ -118,27 +120,37 @@ class Rows:
         for path, plain, convert in self._targets:
             column = plain if zone is None else plain._replace(zone=zone)
             if not path:
-                cells.append(self._whole(value or (json_text(root).encode() if root else b""), column))
+                whole = value or (json_text(root).encode() if root else b"")
+                cells.append(self._cell(self._whole, whole, column, rounded))
                 continue
             field = root[path[0]] if len(path) == 1 and path[0] in root else self._field(root, path, column)
             if field is MISSING:
                 field, missing[len(cells)] = None, path
-            try:
-                cells.append(None if field is None else convert(field, column, self._mapping))
-            except Misfit as why:
-                raise _misfit(column, f"{shown(field)} {why}") from None
+            cells.append(None if field is None else self._cell(convert, field, column, rounded))
         for at in self._times:
             if type(cells[at]) is str and b'"%b"%b' % (cells[at].encode(), AS_TIME) in value:
                 with contextlib.suppress(ValueError):
                     cells[at] = str(datetime.fromisoformat(cells[at]))
         # A document has no nulls: to write one deletes the field.
-        is_checked = (
-            missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null"))
-        )
+        if self._devices or (self._mapping.allows("missing-as-null") and not may_be_loaded):
+            missing = {}
         defaults = self._defaults(value, cells) if DEFAULT in value else []
-        if is_checked or defaults:
-            return Incomplete(cells, missing if is_checked else {}, defaults, has_defaults=UNLOADED in value)
-        return cells
+        if not (missing or defaults or rounded):
+            return cells
+        found = Inexact(cells)
+        found.missing, found.defaults, found.rounded = missing, defaults, rounded
+        found.is_loaded = UNLOADED in value
+        return found
+
+    def _cell(self, convert: Converter, given: Any, column: Column, rounded: list[str]) -> Any:
+        """Adds the column to `rounded` if it is one."""
+        try:
+            return convert(given, column, self._mapping)
+        except Rounded:
+            rounded.append(column.name)
+            return self._cell(convert, given, column._replace(may_round=True), rounded)
+        except Misfit as why:
+            raise _misfit(column, f"{'the value' if type(given) is bytes else shown(given)} {why}") from None
 
     def _defaults(self, value: bytes, cells: list[Any]) -> list[_Default]:
         """A whole cell that is None counts as missing instead."""
@@ -187,32 +199,29 @@ class Rows:
                     column, f"the value has no field {path[depth]}, but {name}: give the job {advice}"
                 )
 
-    def _whole(self, value: bytes, column: Column) -> Any:
+    def _whole(self, value: bytes, column: Column, mapping: Mapping) -> Any:
         kind, convert = "array" if column.is_array else column.kind, converter_of(column)
-        try:
-            if marked := _marked(value):
-                if marked.is_base64 or not self._mapping.allows("json-strings"):
-                    is_bytes = marked.is_base64 or kind == "bytes"
-                    return convert(marked if is_bytes else marked.text, column, self._mapping)
-                value = value.removeprefix(AS_TEXT)
-            if self._mapping.accepts is None and value[:1] == b'"' == value[-1:] and kind in _TAKE_TEXT:
-                self._note("json-strings", column)
-            if kind == "bytes":
-                return value
-            if kind == "django json":
-                return python_json_text(_parsed(value))
-            text = _decoded(value)
-            content: Any = text
-            if kind in ("json", "loose json"):
+        if marked := _marked(value):
+            if marked.is_base64 or not mapping.allows("json-strings"):
+                is_bytes = marked.is_base64 or kind == "bytes"
+                return convert(marked if is_bytes else marked.text, column, mapping)
+            value = value.removeprefix(AS_TEXT)
+        if mapping.accepts is None and value[:1] == b'"' == value[-1:] and kind in _TAKE_TEXT:
+            self._note("json-strings", column)
+        if kind == "bytes":
+            return value
+        if kind == "django json":
+            return python_json_text(_parsed(value))
+        text = _decoded(value)
+        content: Any = text
+        if kind in ("json", "loose json"):
+            content = _parsed(value)
+            if kind == "json" or isinstance(content, dict | list | str):
+                return text
+        elif kind not in _TAKE_TEXT and (kind not in _TAKE_LITERALS or text.lstrip()[:1] in '"n'):
+            with contextlib.suppress(Misfit):
                 content = _parsed(value)
-                if kind == "json" or isinstance(content, dict | list | str):
-                    return text
-            elif kind not in _TAKE_TEXT and (kind not in _TAKE_LITERALS or text.lstrip()[:1] in '"n'):
-                with contextlib.suppress(Misfit):
-                    content = _parsed(value)
-            return None if content is None else convert(content, column, self._mapping)
-        except Misfit as why:
-            raise _misfit(column, f"the value {why}") from None
+        return None if content is None else convert(content, column, mapping)
 
     def _note(self, name: str, column: Column) -> None:
         """For a risk that no schema shows, and that most jobs never meet."""
@@ -249,7 +258,7 @@ def _key_cell(name: bytes, column: Column) -> str | bytes:
             _check_key(text, column)
     except (Misfit, ValueError) as why:
         given = shown(name.decode(errors="replace"))
-        raise _misfit(column, f"the key {given} {why if type(why) is Misfit else 'is no UUID'}") from None
+        raise _misfit(column, f"the key {given} {why if isinstance(why, Misfit) else 'is no UUID'}") from None
     return text
 
 
@@ -306,7 +315,6 @@ def _risks(mapping: Mapping, keys: Sequence[Column], targets: Sequence[tuple[Sou
         "text-as-bytes": [each for each in fields if each.kind == "bytes"],
         "json-strings": [each for each in fields if each.kind.endswith("json")],
         "other-spellings": [each for each in (*keys, *(each for _, each in targets)) if each.orm_kind],
-        "converted-values": [each for _, each in targets if each.is_doubtful and each.kind != "interval"],
     }
     return [_risk(risk, found[0]) for risk, found in columns.items() if found]
 
