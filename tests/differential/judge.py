@@ -22,11 +22,10 @@ CAUSES = {
     "rejecting trigger": "a bad note",
     "skipping trigger": "trigger",
     # SQL takes these writes.
-    "counter not in the cache": "increment|count",
     "changes that need each other": "unique constraint|foreign key|would also|earlier removal",
 }
 """What the reason of a refusal must say."""
-COUNTER, TANGLE = list(CAUSES)[-2:]
+TANGLE = list(CAUSES)[-1]
 
 
 @dataclass
@@ -56,12 +55,7 @@ class Judge:
 
     def __init__(self, program, states, result):
         self._program, self._states, self._result = program, states, result
-        self._stored_at, self._judged, self._miscounted = {}, set(), set()
-
-    def counted(self, at, value):
-        """An increment has returned this value."""
-        if value != self._program.steps[at].values["value"]:
-            self._miscounted.add(at)
+        self._stored_at, self._judged = {}, set()
 
     def last_writes(self, at):
         return {step.row: own for own, step in enumerate(self._program.steps[:at]) if step.action in WRITES}
@@ -74,7 +68,7 @@ class Judge:
             cause = self._judge_answer(at, writes[row], refusal)
             if not refusal:
                 self._stored_at[row] = at
-            elif cause in (COUNTER, TANGLE) or not is_drained:
+            elif cause == TANGLE or not is_drained:
                 behind.add(row)
         for row in self._states[at] | rows | self._states[0] | refusals if is_drained else refusals:
             # A refusal excuses only that its row, and what cascades from it, is still in an earlier state.
@@ -87,7 +81,7 @@ class Judge:
     def _judge_answer(self, at, written_at, refusal):
         write, result = self._program.steps[written_at], self._result
         is_tangled = write.row in self._program.steps[at].tangled
-        cause = write.flaw or (COUNTER if written_at in self._miscounted else TANGLE if is_tangled else "")
+        cause = write.flaw or (TANGLE if is_tangled else "")
         if refusal and not (cause and re.search(CAUSES[cause], refusal, re.IGNORECASE)):
             result.faults.append(
                 f"refused: step {written_at}, {write.row} ({cause or 'ordinary'}): {refusal}"

@@ -152,7 +152,7 @@ class Player:
         await cache.set(name, replace(await cache.get(name), **step.values))
 
     async def increment(self, step):
-        self._judge.counted(self._at, await self._client.increment(self._key(step.row), step.values["delta"]))
+        await self._client.increment(self._key(step.row), step.values["delta"])
 
     async def remove(self, step):
         if cache := self._caches.get(step.row.table):

@@ -401,22 +401,44 @@ def test_a_counter_that_the_cache_has_lost_is_added_to_its_row(site):
         assert client.increment("k").value == 503
 
 
-def test_a_counter_that_the_cache_has_lost_twice_never_overwrites_its_row(site):
-    """Nor does a later increment bring the refused one back. `discard` or a put repairs it."""
+def test_increments_are_added_also_if_their_key_has_left_the_cache_again(site):
+    """But a removal just before the job brings the key back wins."""
+    site.sql("CREATE TABLE twice (key TEXT PRIMARY KEY, value INT)")
+    site.sql("INSERT INTO twice VALUES ('kept', 500), ('removed', 500)")
+
+    async def act(run):
+        client, job = run.client, write_behind.WriteBehind(run)
+        add = job._delivery._add_to_counter
+
+        async def remove_and_add(change, number):
+            await client.remove("removed")
+            return await add(change, number)
+
+        job._delivery._add_to_counter = remove_and_add
+        for key in ("kept", "removed"):
+            await client.increment(key)
+            await client.delete(key)
+        async with running(job):
+            for key in ("kept", "removed"):
+                await client.changes.wait(key)
+        assert (await client.get("removed")).value is None
+
+    in_this_process(site, "twice", act)
+    assert site.sql("SELECT * FROM twice") == [("kept", 501)]
+
+
+def test_a_counter_that_began_at_a_number_of_its_own_never_overwrites_its_row(site):
+    """Nor does a later increment bring the refused one back, once the row has that number."""
     with site.client("views") as client:
         site.run("write-behind create views -n views --table views --value n:integer --create-table")
-        client.increment("k", 500)
-        client.changes.wait("k")
-        site.run("job pause views --wait 30s")
+        stored(client, "k", "500")
         client.delete("k")
-        client.increment("k")
-        client.delete("k")
-        site.run("job resume views")
-        for _ in range(2):
+        for number in (500, 7):
+            site.sql(f"UPDATE views SET n = {number}")
+            client.increment("k", initial=7)
             with pytest.raises(HoldfastError, match="put the right sum"):
                 client.changes.wait("k")
-            client.increment("k")
-        assert site.sql("SELECT n FROM views") == [(500,)]
+            assert site.sql("SELECT n FROM views") == [(number,)]
         client.put("k", "502")
         client.increment("k")
         client.changes.wait("k")

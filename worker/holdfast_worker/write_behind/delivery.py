@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 from holdfast._shared import retry
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals
 from holdfast.errors import ConditionFailedError, HoldfastError
@@ -48,6 +49,8 @@ PUT_OFF_S: Final = 0.25
 SWEEP_SHARE, PUT_OFF_SHARE = 0.1, 0.3
 """Of the job's time, at most, for that search, and for tries that store nothing."""
 DIFFERENCES_MAX: Final = 10
+RECOUNT_MS: Final = 10_000
+"""A counter that gets the number of its row lives at least so long, or it could expire at each try."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
 Store = Callable[[Sequence[Change], Mapping[bytes, Stage]], Awaitable[dict[bytes, Refusal]]]
@@ -133,15 +136,16 @@ class Delivery:
         """
         if change.counted_from:  # the key had a number of its own, and either may be right
             return False
-        total = str(number + int(change.value or 0))
+        key, counted, client = change.key, int(change.value or 0), self._client
+        ttl_ms = max(change.ttl_ms, RECOUNT_MS) if change.ttl_ms else None
+        # This brings back a key that has left the cache, from its queued change. After a removal it fails.
+        again = Step.increment(key, 0, initial=counted ^ 1, minimum=counted, maximum=counted, ttl_ms=ttl_ms)
+        total = Step.put(key, str(number + counted), ttl_ms=ttl_ms)
         try:
-            await self._client.compare_and_set(
-                change.key, change.revision, total, ttl_ms=change.ttl_ms or None
-            )
-        except ConditionFailedError as problem:
-            return bool(problem.revision)  # an absent key may have been removed since
+            if not await client.txn([Compare.revision(key, change.revision)], [total]):
+                await client.txn([Compare.revision(key, 0)], [again])
         except HoldfastError as problem:
-            return retry.may_pass(problem.reason)
+            return isinstance(problem, ConditionFailedError) or retry.may_pass(problem.reason)
         return True
 
     async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
@@ -214,7 +218,8 @@ class Delivery:
             if must_go_on:
                 continue
             try:
-                await asyncio.wait_for(self._has_work.wait(), IDLE_S)
+                async with asyncio.timeout(IDLE_S):
+                    await self._has_work.wait()
             except TimeoutError:
                 async with self.turn:
                     await self._store((), {})
