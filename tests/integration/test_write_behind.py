@@ -474,6 +474,24 @@ def test_a_refused_write_is_invalidated_and_comes_back_only_on_request(site):
         assert cache.get("b") == "taken"
 
 
+def test_a_comparison_does_not_store_a_refused_write(site):
+    """Its key is newer than the restored table, and the cause of the refusal is gone."""
+    site.sql("CREATE TABLE again (key TEXT PRIMARY KEY, value TEXT CHECK (value <= most), most TEXT)")
+    site.sql("INSERT INTO again VALUES ('k', 'a', 'b')")
+    with site.client("again") as client:
+        site.run("write-behind create again -n again --table again --update-only")
+        query = "SELECT writer FROM holdfast_positions WHERE table_name = 'again' AND writer LIKE '%parts%'"
+        eventually(lambda: site.sql(query), "the job has noted how far the table is")
+        [(writer,)] = site.sql(query)
+        with pytest.raises(HoldfastError, match="CHECK"):
+            stored(client, "k", "refused")
+        site.run("job pause again --wait 30s")
+        site.sql(f"UPDATE holdfast_positions SET writer = '{writer}' WHERE table_name = 'again'")
+        site.sql("UPDATE again SET value = 'direct', most = 'z'")
+        site.run("write-behind resolve again")
+    assert site.sql("SELECT value FROM again") == [("direct",)]
+
+
 def test_a_refused_removal_does_not_come_back_with_a_later_write(site):
     """That write inherits it, also while the job does not run."""
     site.sql("CREATE TABLE stays (key TEXT PRIMARY KEY, value TEXT, other INT)")

@@ -14,6 +14,7 @@ from holdfast._admin.clients import map_of
 from holdfast._shared.cached_values import RESERVED
 from holdfast._shared.jobs.entries import decoded
 from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer
 from holdfast.client import Client
 from holdfast.keys import KeyRange
@@ -85,6 +86,9 @@ class Comparison:
         for refused in (False, True):
             async for page in pages_of(self._client, self._consumer, refused=refused):
                 await self._compare(list(filter(is_data, page.changes)))
+                for change in page.changes if refused and not self._winner else ():
+                    if not change.refusal.startswith(NOT_YET):  # only an operator brings it back
+                        self.newer.pop(change.key, None)
                 on_page(done := done + len(page.changes))
                 if len(self.unclear) > UNCLEAR_MAX:
                     return
