@@ -44,6 +44,8 @@ def judge_job(table, refusal, result):
     """refusal: empty if the job has started."""
     result.counts["jobs"] += 1
     risks = sorted(table.traits & UNSAFE - table.accepts)
+    if len(risks) > 1 and "late-removals" in risks:  # a job looks for that only once its table is safe
+        risks.remove("late-removals")
     if risks and all(f"--accept {risk}" in refusal for risk in risks):
         result.refused_jobs[risks[0]] += 1
     elif risks or refusal:

@@ -67,18 +67,19 @@ async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
     """Turns the refused writes into ones that are put off. Returns how many are then stored and refused."""
     if job.paused:
         raise ProcedureError(f"job {job.path} is paused: run `holdfast job resume {job.path}` first")
-    keys: set[bytes] = set()
+    keys, retried = set[bytes](), set[bytes]()
     async for page in _pages(tracker, job):
         kept = {each.key: each.refusal for each in page.changes}
-        keys.update(key for key, reason in kept.items() if not reason.startswith(NOT_YET))
+        keys.update(kept)
         if again := [key for key, reason in kept.items() if not reason.startswith((NOT_YET, OUTLIVED))]:
             await tracker.client_for(job).changes.confirm(page, kept | dict.fromkeys(again, RETRIED))
+            retried.update(again)
     await tracker.jobs.change(job)  # a job that starts looks for put-off writes
     clock = asyncio.get_running_loop().time
     deadline = clock() + RETRY_S
     while (entry := await tracker.settled(job)).phase == "running" and clock() < deadline:
-        left = [it.refusal async for page in _pages(tracker, job) for it in page.changes if it.key in keys]
-        if not any(reason.startswith(NOT_YET) for reason in left):
+        left = [it async for page in _pages(tracker, job) for it in page.changes if it.key in keys]
+        if not any(it.key in retried and it.refusal.startswith(NOT_YET) for it in left):
             return {"stored": len(keys) - len(left), "refused": len(left)}
         await asyncio.sleep(POLL_S)
     problem = await tracker.problem_of(entry)
