@@ -56,7 +56,7 @@ class Database:
                     assert self._rejects(step.sql), f"SQL takes {step}"
                 elif step.sql:
                     self.connection.execute(step.sql)
-                    is_removal = step.action == "remove"
+                    is_removal = step.action in ("remove", "direct")
                     rows = self.rows(program.tables) if is_removal else rows | self.rows([step.row.table])
                 states.append(rows)
             return states
