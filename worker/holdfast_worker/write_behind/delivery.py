@@ -44,8 +44,8 @@ IDLE_S: Final = 1.0
 SWEEP_S: Final = 30.0
 MARKS_MAX: Final = 100
 """With more marks, the search for those that can go does not wait for SWEEP_S."""
-PUT_OFF_S: Final = 0.25
-"""Between the tries of rows that are put off."""
+PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
+"""Between the tries of rows that are put off. A try may have been slow only because it met an outage."""
 SWEEP_SHARE, PUT_OFF_SHARE = 0.1, 0.3
 """Of the job's time, at most, for that search, and for tries that store nothing."""
 DIFFERENCES_MAX: Final = 10
@@ -214,7 +214,7 @@ class Delivery:
             wasted_s, must_go_on = 0.0, True
             with outages_pass():
                 wasted_s, must_go_on = await self._pass()
-            await asyncio.sleep(max(PUT_OFF_S, wasted_s / PUT_OFF_SHARE))
+            await asyncio.sleep(min(max(PUT_OFF_S_MIN, wasted_s / PUT_OFF_SHARE), PUT_OFF_S_MAX))
             if must_go_on:
                 continue
             try:
