@@ -12,7 +12,7 @@ from tests.differential.schemas import UNSAFE
 CAUSES = {
     "misfit": r"column c\d|invalid|overflow|malformed|syntax error|bit string|domain|range|unicode",
     "misspelling": "no field.* but shortNote",
-    "missing field": "column note .*emptied",
+    "missing field": "column note .*has no field",
     "check": "check constraint",
     "not null": "not.null constraint",
     "unique": "unique constraint",
@@ -21,13 +21,11 @@ CAUSES = {
     "policy": "policy",
     "rejecting trigger": "a bad note",
     "skipping trigger": "trigger",
-    "changing-triggers": "--accept changing-triggers",
     # SQL takes these writes.
-    "counter not in the cache": "increment|count",
-    "changes that need each other": "unique constraint|foreign key|would also",
+    "changes that need each other": "unique constraint|foreign key|would also|earlier removal",
 }
 """What the reason of a refusal must say."""
-COUNTER, TANGLE = list(CAUSES)[-2:]
+TANGLE = list(CAUSES)[-1]
 
 
 @dataclass
@@ -46,6 +44,8 @@ def judge_job(table, refusal, result):
     """refusal: empty if the job has started."""
     result.counts["jobs"] += 1
     risks = sorted(table.traits & UNSAFE - table.accepts)
+    if len(risks) > 1 and "late-removals" in risks:  # a job looks for that only once its table is safe
+        risks.remove("late-removals")
     if risks and all(f"--accept {risk}" in refusal for risk in risks):
         result.refused_jobs[risks[0]] += 1
     elif risks or refusal:
@@ -57,12 +57,7 @@ class Judge:
 
     def __init__(self, program, states, result):
         self._program, self._states, self._result = program, states, result
-        self._stored_at, self._judged, self._miscounted = {}, set(), set()
-
-    def counted(self, at, value):
-        """An increment has returned this value."""
-        if value != self._program.steps[at].values["value"]:
-            self._miscounted.add(at)
+        self._stored_at, self._judged = {}, set()
 
     def last_writes(self, at):
         return {step.row: own for own, step in enumerate(self._program.steps[:at]) if step.action in WRITES}
@@ -75,7 +70,7 @@ class Judge:
             cause = self._judge_answer(at, writes[row], refusal)
             if not refusal:
                 self._stored_at[row] = at
-            elif cause in (COUNTER, TANGLE) or not is_drained:
+            elif cause == TANGLE or not is_drained:
                 behind.add(row)
         for row in self._states[at] | rows | self._states[0] | refusals if is_drained else refusals:
             # A refusal excuses only that its row, and what cascades from it, is still in an earlier state.
@@ -88,7 +83,7 @@ class Judge:
     def _judge_answer(self, at, written_at, refusal):
         write, result = self._program.steps[written_at], self._result
         is_tangled = write.row in self._program.steps[at].tangled
-        cause = write.flaw or (COUNTER if written_at in self._miscounted else TANGLE if is_tangled else "")
+        cause = write.flaw or (TANGLE if is_tangled else "")
         if refusal and not (cause and re.search(CAUSES[cause], refusal, re.IGNORECASE)):
             result.faults.append(
                 f"refused: step {written_at}, {write.row} ({cause or 'ordinary'}): {refusal}"
@@ -98,6 +93,8 @@ class Judge:
         if written_at not in self._judged:
             self._judged.add(written_at)
             result.counts["awaited writes"] += 1
+            result.counts["valid writes"] += not write.flaw
+            result.counts["valid writes refused"] += bool(refusal) and not write.flaw
             if refusal:
                 result.refused_writes[cause or "no cause"] += 1
         return cause
