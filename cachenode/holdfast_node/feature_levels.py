@@ -55,7 +55,10 @@ FEATURES: Final = {
         "whether MQTT devices are connected, and why their requests were rejected",
         "leases, by which a namespace can have faster reads",
     ),
-    6: ("a cluster that starts from a list of nodes spreads its first shards over their hosts",),
+    6: (
+        "a cluster that starts from a list of nodes spreads its first shards over their hosts",
+        "rollouts notice MQTT devices that crash, restart or sleep",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -93,6 +96,7 @@ POLICY_ORDERS_LEVEL: Final = 5
 """Of the receiver's program, as MEMORY_REPORTS_LEVEL."""
 
 SPREAD_FIRST_MAP_LEVEL: Final = 6
+TRIALS_LEVEL: Final = 6
 
 
 def known(level: int) -> int:

@@ -272,7 +272,7 @@ def test_a_rollout_is_steered_and_a_bad_one_stops(page, node):
     node.run("rollout start bad firmware=2.6.0 --device canary --deadline 100ms -n fleet")
     page.goto(node.url("rollouts"))
     page.get_by_role("link", name="bad", exact=True).click()
-    expect(page.get_by_role("img", name="pending 1")).to_be_visible()
+    expect(page.get_by_role("img", name="unknown 1")).to_be_visible()
     unlock(page)
     for action, state in (("Pause", "paused"), ("Resume", "running")):
         press(page, action)
@@ -551,7 +551,7 @@ def test_devices_that_keep_an_undone_value_are_named(page, node):
     node.update("hung", reported={"gain": 1})
     node.run("rollout start hangs gain=99 --device hung --deadline 2s -n fleet")
     page.goto(node.url("rollouts?namespace=fleet&name=hangs"))
-    expect(page.get_by_role("img", name="pending 1")).to_be_visible()
+    expect(page.get_by_role("img", name="unknown 1")).to_be_visible()
     node.call("Devices/Sync", namespace="fleet", device="hung")
     expect(page.locator(".page-title .badge")).to_have_text("aborted")
     with pytest.raises(HTTPError) as refused:
@@ -566,9 +566,9 @@ def test_devices_that_keep_an_undone_value_are_named(page, node):
     expect(page.locator(".page-title .badge")).to_have_text(["undone", "1 kept"])
     assert node.desired("hung") == {"gain": 1}
     expect(page.get_by_text("1 device may still run a value that was taken back")).to_be_visible()
-    expect(row(page, "Devices", "hung")).to_contain_text("since the undo")
-    expect(page.locator(".legend .tone-bad")).to_have_text("Kept 1")
-    expect(page.get_by_text(re.compile("^Failed"))).to_have_count(0)
+    expect(row(page, "Devices", "hung")).to_contain_text("has not confirmed gain")
+    expect(page.locator(".legend .tone-info")).to_have_text("Unknown 1")
+    expect(page.locator(".legend .tone-ok")).to_have_count(0)
     check_accessibility(page)
     page.goto(node.url("rollouts"))
     expect(row(page, "Rollouts", "hangs").locator(".badge")).to_have_text(["undone", "1 kept"])
@@ -582,5 +582,5 @@ def test_a_device_that_may_still_run_a_deleted_setting_is_not_in_sync(page, node
     expect(page.locator(".notice")).to_contain_text("waits for this device")
     node.call("Devices/Sync", namespace="fleet", device="stuck")
     node.call("Rollouts/Change", namespace="fleet", name="sticks", action="ACTION_UNDO")
-    expect(page.locator(".page-title .badge")).to_have_text("may run a deleted setting")
-    expect(page.locator(".notice")).to_contain_text("has deleted gain")
+    expect(page.locator(".page-title .badge")).to_have_text("unconfirmed")
+    expect(page.locator(".notice")).to_contain_text("has not confirmed gain")

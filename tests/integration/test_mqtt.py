@@ -355,6 +355,30 @@ def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, d
         assert devices.get("flood").reported == {"n": "last"}
 
 
+def test_a_report_with_qos_0_waits_for_a_bridge_that_is_down(cluster, broker, devices):
+    """The message with QoS 1 shows that the broker has taken it."""
+    with Device(broker, "hasty") as device:
+        cluster.run("job pause mqtt")
+        device.paho.publish(device.topic + "update", json.dumps({"state": {"reported": {"a": 1}}}), 0)
+        device.send("get", {"clientToken": "g"})
+        cluster.run("job resume mqtt")
+        assert device.next("get/accepted", "get/rejected").get("state") == {"reported": {"a": 1}}
+
+
+def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devices):
+    with Device(broker, "crash") as device:
+        device.report("1", {"a": 0})
+        cluster.run("rollout start crash a=1 -n fleet --device crash --soak 1h --deadline 5s")
+        device.next("update/delta", where=lambda body: body["state"])
+        device.report("2", {"a": 1})
+        device.paho.loop_stop()
+        device.paho.socket().close()
+        assert "was aborted" in str(cluster.run("rollout status crash --wait -n fleet", 1))
+    (bad,) = cluster.run("rollout status crash --devices bad -n fleet")["devices"]
+    assert bad["detail"] == "it has lost its connection during the soak time"
+    assert cluster.run("device show crash -n fleet")["unconfirmed"] == ["/a"]
+
+
 def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
     """The schema holds for it too. A change while the job starts again is sent as well."""
     with Device(broker, "switch") as switch:

@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.planted.planting import Bug, Edit
 
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
-_CHANGE, _FLEET = "holdfast_node.rollouts.change", "holdfast_node.rollouts.fleet"
+_VERDICTS, _FLEET = "holdfast_node.rollouts.verdicts", "holdfast_node.rollouts.fleet"
 _LAYERS, _MARKS = "holdfast_node.rollouts.layers", "holdfast._shared.documents.marks"
 _DESIGN = "docs/design/rollouts.md"
 
@@ -38,9 +38,9 @@ _IN_ANY_RUN = (
         "A setting makes devices hang.",
         (
             Edit(
-                _CHANGE,
-                "_failure(reported, wrong if mark.answered else [])",
-                'Verdict(Outcome.SUCCEEDED, "silent")',
+                _VERDICTS,
+                "Outcome.FAILED if self._is_due else Outcome.TRYING",
+                "Outcome.SUCCEEDED if self._is_due else Outcome.TRYING",
             ),
         ),
     ),

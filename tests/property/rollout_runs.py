@@ -22,6 +22,7 @@ from holdfast._fake_store import FakeStore
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.job_keys import LEASES, STATES
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
@@ -41,7 +42,8 @@ SOAK_S, DEADLINE_S = 5, 20
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
-    has_queues, searches_at_shards = True, False
+    has_queues = has_connections = has_trials = True
+    searches_at_shards = False
     elapsed_ms = age_ms = 0
     is_full = False
     home = Home(0)
@@ -71,6 +73,9 @@ class Keys:
 
     async def schema(self):
         return (await methods.get_schema(self)).schema
+
+    async def bridge_run(self):
+        return await read_bridge_run(self)
 
     def place_of(self, key):
         return key

@@ -216,6 +216,7 @@ async def test_a_sync_confirms_an_undo_only_with_a_point_from_after_it(world):
     assert [*await world.outcomes("it", "reverting")] == ["d"]
 
     await sync(world, since=after)
+    await asyncio.sleep(SOAK_S)
     assert [*await world.outcomes("it", "undone")] == ["d"]
 
 

@@ -13,6 +13,9 @@ from tests.release.comparing import differences
 ADDED: Final[dict[str, int]] = {
     "messages holdfast_raft.v1.Message read_round": 6,
     "messages holdfast_raft.v1.Message read_round_reply": 6,
+    "messages holdfast.v1.DeviceRecord.Trial": 6,
+    "messages holdfast.v1.DeviceRecord.Mark trial": 6,
+    "messages holdfast.v1.DeviceRecord.Connection was_brief": 6,
 }
 """What was added since the latest release -> the level from which nodes store or send it.
 

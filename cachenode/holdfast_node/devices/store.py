@@ -20,7 +20,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices.reads import asking_at
-from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL
+from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL, TRIALS_LEVEL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -83,6 +83,10 @@ class ClusterStore:
     @property
     def has_connections(self) -> bool:
         return self._context.feature_level >= CONNECTIONS_LEVEL
+
+    @property
+    def has_trials(self) -> bool:
+        return self._context.feature_level >= TRIALS_LEVEL
 
     @property
     def elapsed_ms(self) -> int:

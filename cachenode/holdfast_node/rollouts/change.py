@@ -1,4 +1,4 @@
-"""The change of one rollout, on one document: gives it, takes it back, and judges the device."""
+"""The change of one rollout, on one document: gives it, and takes it back."""
 
 from __future__ import annotations
 
@@ -7,27 +7,20 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import marks, patches, schema
+from holdfast._shared.documents import confirmation, marks, patches, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.selection import Selection
-from holdfast._shared.rollouts import Outcome
 from holdfast.errors import InvalidError
 from holdfast.v1 import rollouts_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
 
 from holdfast_node.rollouts import layers
+from holdfast_node.rollouts.verdicts import undo_soak_ms
 
-DETAIL_CHARS_MAX: Final = 200
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
 """JSON of this length has neither too many fields nor too many bytes."""
-
-
-class Verdict(NamedTuple):
-    """As RolloutDevice."""
-
-    outcome: Outcome
-    detail: str = ""
 
 
 class Draft(NamedTuple):
@@ -54,8 +47,11 @@ def mark_id(job_id: str) -> int:
 class Change:
     """Methods raise INVALID, before they change anything, if a result violates the schema or a limit."""
 
-    def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str, rules: str = "") -> None:
-        """rules: the schema of the namespace."""
+    def __init__(
+        self, plan: pb.RolloutPlan, name: str, job_id: str, rules: str = "", *, has_trials: bool = False
+    ) -> None:
+        """rules: the schema of the namespace. has_trials: as of `Store`."""
+        self._has_trials = has_trials
         self.plan, self.name, self.id, self._rules = plan, name, mark_id(job_id), rules
         self.values = patches.fields(patches.loads(plan.desired))
         self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
@@ -75,7 +71,7 @@ class Change:
         return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
     def draft(self, document: Document) -> Draft:
-        before, untried = document.values("desired"), marks.unreported(document.record)
+        before, untried = document.values("desired"), confirmation.untried(document.record)
         stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
         fields = [layers.field_over(before, path) for path in self.values]
         if self.plan.standing:
@@ -102,6 +98,7 @@ class Change:
         )
         mark.given_ms = document.now_ms - document.record.created_ms
         mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
+        self._begin_trial(mark, plan.soak_ms)
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
         marks.store_fields(mark, [*exceptions, *draft.fields, *map(marks.doubt, draft.doubted)])
@@ -109,6 +106,10 @@ class Change:
             mark.fallbacks = patches.dumps([*fallbacks.items()])
         document.patch("desired", draft.desired, replace=True, again=draft.again)
         marks.add(document, mark)
+
+    def _begin_trial(self, mark: Mark, soak_ms: int) -> None:
+        if self._has_trials:
+            mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=soak_ms))
 
     def _fallbacks(self, document: Document, fields: list[Field]) -> dict[Path, Any]:
         """A delta carries no deletion, so an undo needs a value also where `desired` has none of its own."""
@@ -176,6 +177,7 @@ class Change:
         if has_it or restored:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
+            self._begin_trial(mark, undo_soak_ms(self.plan))
         document.patch("desired", desired, replace=True)
         for each, fields in [*later, (mark, kept)]:
             marks.store_fields(each, fields)
@@ -194,112 +196,9 @@ class Change:
                 found[path] = Restored(path, value, value is not None and path in fallbacks)
         return [*found.values()]
 
-    # ---- judging ----
-
-    def judge(self, document: Document, mark: Mark) -> Verdict:
-        """For a device that was given the change."""
-        held = layers.held_paths(document, mark)
-        if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
-            return Verdict(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
-        if not held:
-            return self._reverting(document, mark) or _lost(mark)
-        if mark.unchanged:
-            return self._undeleted(document, held) or Verdict(Outcome.UNCHANGED)
-        if not mark.HasField("fetched_ms"):
-            return Verdict(Outcome.PENDING)
-        return self._tried(document, mark, held)
-
-    def _tried(self, document: Document, mark: Mark, held: list[Path]) -> Verdict:
-        """For a device that has fetched these fields."""
-        reported = marks.trusted_report(document.record)
-        fetched_ms = document.record.created_ms + mark.fetched_ms
-        is_due = document.now_ms >= fetched_ms + self.plan.deadline_ms
-        wrong = [path for path in held if not self._is_reported(reported, path)]
-        agreed_ms = 0 if wrong else self._reported_since(document, held)
-        if not wrong and (mark.answered or agreed_ms >= fetched_ms):
-            verdict = self._soaking(document, max(agreed_ms, fetched_ms))
-            if verdict.outcome is not Outcome.SUCCEEDED:
-                return verdict
-            if not is_due and set(held) & set(marks.paths_of(mark, Holder.UNCONFIRMED)):
-                return Verdict(Outcome.TRYING)
-            return self._undeleted(document, held) or verdict
-        if not is_due:
-            return Verdict(Outcome.TRYING)
-        return _failure(reported, wrong if mark.answered else [])
-
-    def _undeleted(self, document: Document, held: list[Path]) -> Verdict | None:
-        """If the device's report of a field is older than its deletion, by this rollout or an earlier one."""
-        if not (deleted := [path for path in held if self.values[path] is None]):
-            return None
-        if unsure := [path for path in marks.unconfirmed(document.record) if path in deleted]:
-            return Verdict(Outcome.KEPT, f"it has not confirmed the deletion of {patches.where(unsure[0])}")
-        reported, stamps = document.values("reported"), document.section("reported").stamps()
-        for mark in reversed(document.record.marks[:]):
-            for path, depth, predecessor, _ in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
-                actual = patches.at(reported, path)
-                if path in deleted and depth == len(path) and None not in (predecessor, actual):
-                    deleted.remove(path)  # earlier marks have set it
-                    times_ms = [it.time_ms for at, it in stamps.items() if at[:depth] == path]
-                    is_old = max(times_ms, default=0) <= document.record.created_ms + mark.fetched_ms
-                    if is_old or patches.agrees(predecessor, actual):
-                        return Verdict(Outcome.KEPT, _report_text(reported, path))
-        return None
-
-    def _reverting(self, document: Document, mark: Mark) -> Verdict | None:
-        """If the device may still run a value that was taken back."""
-        desired, reported = document.values("desired"), document.values("reported")
-        unconfirmed = marks.paths_of(mark, Holder.UNCONFIRMED)
-        for path, value, _ in marks.restored_of(mark):
-            actual, own, present = (
-                patches.at(reported, path),
-                self.values.get(path),
-                patches.at(desired, path),
-            )
-            if present is not None and patches.is_identical(present, own):  # it was set again since
-                return Verdict(Outcome.OVERRIDDEN, f"set again after the undo: {patches.where(path)}")
-            wanted = [each for each in (present, value) if each is not None]
-            if path in unconfirmed:
-                detail = f"it has not reported {patches.where(path)} since the undo"
-            elif wanted and not any(patches.agrees(each, actual) for each in wanted):
-                detail = _report_text(reported, path)
-            elif not wanted and actual is not None and patches.agrees(own, actual):
-                detail = f"{_report_text(reported, path)}, and no earlier value can be restored: set one"
-            else:
-                continue
-            return self._unrestored(document, mark, detail)
-        doubted = marks.unconfirmed(document.record) if mark.restored_ms else []
-        for path in (*marks.paths_of(mark, Holder.HAND), *marks.paths_of(mark, Holder.LATER_ROLLOUT)):
-            is_set_again = patches.is_identical(patches.at(desired, path), self.values.get(path))
-            if not is_set_again and any(marks.overlap(path, each) for each in doubted):
-                return self._unrestored(
-                    document, mark, f"it has not reported the value that {patches.where(path)} has now"
-                )
-        return None
-
-    def _unrestored(self, document: Document, mark: Mark, detail: str) -> Verdict:
-        is_due = document.now_ms >= document.record.created_ms + mark.restored_ms + self.plan.deadline_ms
-        return Verdict(Outcome.KEPT if is_due else Outcome.REVERTING, detail)
-
-    def _soaking(self, document: Document, since_ms: int) -> Verdict:
-        soaked_ms = since_ms + self.plan.soak_ms
-        if document.now_ms < soaked_ms:
-            return Verdict(Outcome.TRYING)
-        if not self.plan.heard_again or document.heard_ms > soaked_ms:
-            return Verdict(Outcome.SUCCEEDED)
-        if document.now_ms < soaked_ms + self.plan.deadline_ms:
-            return Verdict(Outcome.TRYING)
-        return Verdict(Outcome.FAILED, "it has reported the change, but was not heard after the soak time")
-
     def _is_reported(self, reported: Json, path: Path) -> bool:
         """A deleted setting may stay in the report, as for the delta."""
         return self.values[path] is None or _is_reported(reported, path, self.values[path])
-
-    def _reported_since(self, document: Document, paths: list[Path]) -> int:
-        stamps = document.section("reported").stamps()
-        times_ms = [
-            stamps[path].time_ms for path in paths if path in stamps and self.values[path] is not None
-        ]
-        return max(times_ms, default=0)
 
 
 def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
@@ -311,32 +210,8 @@ def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
     return {path: it for path, it in fallbacks.items() if not any(marks.overlap(path, at) for at in doubted)}
 
 
-def _failure(reported: Json, wrong: list[Path]) -> Verdict:
-    if not wrong:
-        return Verdict(Outcome.FAILED, "it has been silent since it fetched the change")
-    return Verdict(Outcome.FAILED, _report_text(reported, wrong[0]))
-
-
 def _is_reported(reported: Json, path: Path, value: Any) -> bool:
     return patches.agrees(value, patches.at(reported, path))
-
-
-def _report_text(reported: Json, path: Path) -> str:
-    actual = patches.at(reported, path)
-    said = "nothing" if actual is None else patches.printable(patches.dumps(actual)[:DETAIL_CHARS_MAX])
-    return f"it reports {said} for {patches.where(path)}"
-
-
-def _lost(mark: Mark) -> Verdict:
-    """For a device on which the rollout holds no field."""
-    fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
-    if not fields:
-        return Verdict(Outcome.UNDONE)
-    by = {Holder.HAND: "by hand", Holder.DEVICE: "by the device"}.get(
-        Holder(fields[0].holder), "by a later rollout"
-    )
-    paths = ", ".join(patches.where(each.path) for each in fields)
-    return Verdict(Outcome.OVERRIDDEN, f"set {by}: {paths[:DETAIL_CHARS_MAX]}")
 
 
 def _is_hidden(path: Path, before: Json, after: Json, reported: Json) -> bool:

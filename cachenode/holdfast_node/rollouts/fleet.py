@@ -10,16 +10,18 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.documents.store import Store, edited
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import RANK_MAX, Action, Outcome
-from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
+from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
-from holdfast_node.rollouts.change import Change, Draft, Verdict, mark_id
+from holdfast_node.rollouts.change import Change, Draft, mark_id
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.records import Record, Records
+from holdfast_node.rollouts.verdicts import Judge, Judgment
 
 SCAN_KEYS, WRITES_AT_ONCE = 100, 64
 """Other work runs between two scans, and between two groups of writes."""
@@ -85,24 +87,24 @@ class Fleet:
 
     def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
         """rules: the schema of the namespace."""
-        self.change = Change(record.plan, record.job.name, record.job.id, rules)
+        self.change = Change(record.plan, record.job.name, record.job.id, rules, has_trials=store.has_trials)
         self._store, self._records, self.began_ms = store, records, record.job.created_ms
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
         self._rules = rules
         self._rivals: dict[int, bool] = {}
 
-    async def verdict(self, document: Document) -> Verdict | None:
+    async def judgment(self, document: Document) -> Judgment | None:
         """None: the rollout has nothing to do with the device."""
         try:
-            return await self._verdict(document)
+            return await self._judgment(document)
         except InvalidError as problem:
-            return Verdict(Outcome.REFUSED, problem.message)
+            return Judgment(Outcome.REFUSED, problem.message)
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE:
                 raise
             return None
 
-    async def _verdict(self, document: Document) -> Verdict | None:
+    async def _judgment(self, document: Document) -> Judgment | None:
         change = self.change
         mark = marks.find(document, change.id)
         if mark is not None and not mark.withdrawn:
@@ -110,19 +112,26 @@ class Fleet:
                 await self._make_way()
                 change.restored(document, mark)  # raises why it was not
             if self._is_active and change.plan.standing and not change.selects(document):
-                return Verdict(Outcome.LEFT)
-            return change.judge(document, mark)
+                return Judgment(Outcome.LEFT)
+            return await self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
-            return change.judge(document, mark)
+            return await self._judge(document, mark)
         if not change.selects(document):  # it may have left a standing rollout
-            verdict = change.judge(document, mark) if mark is not None and mark.restored else None
-            return verdict if verdict and verdict.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
+            found = await self._judge(document, mark) if mark is not None and mark.restored else None
+            return found if found and found.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
         if self._is_active and change.may_refuse(document) and not (await self.draft(document)).fields:
-            return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
-        return Verdict(Outcome.WAITING)
+            return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
+        return Judgment(Outcome.WAITING)
 
-    async def candidate(self, document: Document, rank_max: int) -> Verdict | None:
-        """As `verdict`, but None unless the device waits and has at most this rank. It judges no device."""
+    async def _judge(self, document: Document, mark: marks.Mark) -> Judgment:
+        run = await self._store.bridge_run() if document.record.connection.run else 0
+        try:
+            return Judge(self.change.plan, self.change.values, document, mark, run).judgment()
+        except DAMAGE:
+            raise error(Reason.WRONG_TYPE, f"the document of {document.device!r} is damaged") from None
+
+    async def candidate(self, document: Document, rank_max: int) -> Judgment | None:
+        """As `judgment`, but None unless the device waits and has at most this rank. It judges no device."""
         change, mark = self.change, marks.find(document, self.change.id)
         has_it = mark is not None and not mark.withdrawn
         if has_it or rank_of(document, self.began_ms) > rank_max or not change.selects(document):
@@ -136,7 +145,7 @@ class Fleet:
                 return None
             if not draft.fields or (draft.is_unchanged and rank_max <= RANK_MAX):
                 return None
-        return Verdict(Outcome.WAITING)
+        return Judgment(Outcome.WAITING)
 
     async def draft(self, document: Document) -> Draft:
         """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
@@ -167,8 +176,8 @@ class Fleet:
         for document in written:
             if document is None:
                 response.given += 1  # an earlier attempt may have written it before it was deleted
-            elif verdict := await self.verdict(document):
-                response.counts[verdict.outcome] += 1
+            elif found := await self.judgment(document):
+                response.counts[found.outcome] += 1
                 mark = marks.find(document, self.change.id)
                 response.given += bool(mark and mark.step == step.number and not mark.withdrawn)
         return response
@@ -202,8 +211,10 @@ class Fleet:
                 return False
             change.give(document, draft, step)
             return True
-        if action is Action.WITHDRAW and has_it and mark not in marks.unfetched(document.record):
-            return False
+        if action is Action.WITHDRAW and mark is not None and has_it:
+            is_asleep = marks.may_have_missed(mark) and mark.trial.away
+            if not is_asleep and mark not in marks.unfetched(document.record):
+                return False
         change.take_back(document, step)
         return True
 

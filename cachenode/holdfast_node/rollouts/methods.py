@@ -11,7 +11,7 @@ from typing import Final
 from holdfast._shared.documents import marks
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, verdict_of
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.v1 import rollouts_pb2 as pb
@@ -131,26 +131,28 @@ class Methods:
         look = (
             partial(fleet.candidate, rank_max=request.rank_max)
             if request.HasField("rank_max")
-            else fleet.verdict
+            else fleet.judgment
         )
         wanted, counts, examined = set(request.outcomes), Counter[str](), 0
         async with aclosing(documents(store, record.plan, request.page)) as found:
             async for place, document in found:
-                verdict = await look(document) if document else None
-                is_listed = verdict and verdict.outcome in wanted
+                judged = await look(document) if document else None
+                verdict = verdict_of(judged.outcome, record.state, is_bad=judged.is_bad) if judged else ""
+                is_listed = judged and (judged.outcome in wanted or verdict in wanted)
                 is_long = examined >= PAGE_KEYS or (examined and store.elapsed_ms >= PAGE_MS)
                 if is_long or (is_listed and len(response.devices) >= request.limit):
                     response.next = place
                     break
                 examined += 1
-                if document is None or verdict is None:
+                if document is None or judged is None:
                     continue
-                counts[verdict.outcome] += 1
+                counts[judged.outcome] += 1
+                response.kept_bad += judged.is_bad
                 if mark := marks.find(document, fleet.change.id):
                     response.step = max(response.step, mark.step)
                 if is_listed:
                     response.devices.add(
-                        device=document.device, outcome=verdict.outcome, detail=verdict.detail
+                        device=document.device, outcome=judged.outcome, detail=judged.detail, verdict=verdict
                     )
         response.counts.update(counts)
         response.now_ms = store.now_ms
@@ -194,8 +196,8 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
 
 
 def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
-    if unknown := set(request.outcomes) - set(Outcome):
-        raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(Outcome)}")
+    if unknown := set(request.outcomes) - {*VERDICTS, *Outcome}:
+        raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(VERDICTS)}")
     if request.limit > PAGE_DEVICES:
         raise invalid("limit", f"may be {PAGE_DEVICES}, is {request.limit}")
     if len(request.page) > 2 * KEY_BYTES_MAX:

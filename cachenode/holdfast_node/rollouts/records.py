@@ -22,7 +22,7 @@ from holdfast._shared.jobs.deletion import advising_if_full
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ENDS, KIND, Goal, state_of
+from holdfast._shared.rollouts import ENDS, KIND, Goal, state_of, verdicts_of
 from holdfast._shared.text import count_text, span_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
@@ -109,6 +109,7 @@ class Record:
             created_ms=self.job.created_ms,
         )  # fmt: skip
         found.plan.ClearField("devices")
+        found.verdicts.update(verdicts_of(found.counts, found.state, saved.get("kept_bad", 0)))
         found.waits_for = awaited(found)
         return found
 
@@ -301,7 +302,7 @@ def awaited(found: pb.Rollout) -> str:
         return _awaited_in_stage(found)
     if found.state == "undoing" and (count := found.counts.get("reverting", 0)):
         limit = span_text(found.plan.deadline_ms)
-        return f"{count_text(count, 'device')} to report the earlier values within {limit}"
+        return f"{count_text(count, 'device')} to report the earlier values within {limit}, and keep them"
     return {
         "paused": f"`holdfast rollout resume {found.name} -n {found.namespace}`",
         "standing": "devices that join or leave the group",

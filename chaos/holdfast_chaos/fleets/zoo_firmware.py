@@ -16,13 +16,17 @@ from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion
 
 from holdfast_chaos.fleets.zoo_judge import Truth
-from holdfast_chaos.fleets.zoo_plan import FIELD, SOAK_S, Device, Plan, Value
+from holdfast_chaos.fleets.zoo_plan import FIELD, LATE_HARMS, SOAK_S, Device, Plan, Value
 
 TICK_S: Final = 0.25
 BEAT_S: Final = 1.5
 """Between two signs of life, where a rollout needs them, and between two naps."""
 NOTICED_S: Final = SOAK_S + 1
 """The broker notices a lost network so late that the will comes after the soak time."""
+CRASH_S: Final = 0.4
+"""After it has applied a value that makes it crash or reboot."""
+DOZE_S: Final = 30.0
+"""The first sleep of a device that dozes. It begins with the rollout."""
 CONFLICT: Final = 409
 
 
@@ -45,9 +49,10 @@ class Animal:
         self._tokens = {"get": itertools.count(), "update": itertools.count()}
         self._runs: Value = device.earlier
         self._got_at: float | None = None
-        self._beat_at = self._wake_at = self._dead_at = 0.0
+        self._beat_at = self._wake_at = self._dead_at = self._crash_at = 0.0
+        self._abandoned: socket.socket | None = None
         self._clock = int(time.time()) + 10**8
-        self._is_subscribed = self._has_booted = self.is_busy = self.is_off = False
+        self._is_subscribed = self._has_booted = self._has_slept = self.is_busy = self.is_off = False
         self.version = 0
         self.accepted: dict[str, Value] = {}
         self.refusals: list[str] = []
@@ -75,6 +80,11 @@ class Animal:
                 await asyncio.sleep(TICK_S)
         finally:
             self._drop()
+            if self._abandoned is not None:
+                self._abandoned.close()
+
+    def wake(self) -> None:
+        self.is_off, self._wake_at = False, 0
 
     def _tick(self, now: float) -> None:
         if self._client is None:
@@ -85,22 +95,42 @@ class Animal:
                 self._drop()
         elif self.is_off:
             self._client.disconnect()
+        elif self._is_harmed and self.device.harm in LATE_HARMS:
+            if now > self._crash_at + (2 * CRASH_S if self._open else 0):
+                self._drop()
+                self._dead_at = now if self.device.harm == "crashes" else 0
         elif self._is_subscribed:
-            for verb, (body, sent) in list(self._open.items()):
-                if now > sent + REPEAT_S:
-                    self._send(verb, body)
-            if self.is_busy and not self._open and now > self._beat_at:
-                self._beat_at = now + BEAT_S
-                self._beat(self._client, now)
+            self._work(self._client, now)
+
+    def _work(self, client: Client, now: float) -> None:
+        client.loop_misc()
+        for verb, (body, sent) in list(self._open.items()):
+            if now > sent + REPEAT_S:
+                self._send(verb, body)
+        if self._client is client and self.is_busy and not self._open and now > self._beat_at:
+            self._beat_at = now + BEAT_S
+            self._beat(client, now)
 
     def _beat(self, client: Client, now: float) -> None:
-        if "sleeps" in self._kinds and self._rng.random() < 0.5:
-            self._wake_at = now + self._rng.uniform(0.5, 4)
+        may_sleep, self._has_slept = not (self._has_slept and self._plan.heard_again), False
+        if "dozes" in self._kinds and may_sleep:
+            self._doze(client, now)
+        elif "sleeps" in self._kinds and may_sleep and self._rng.random() < 0.5:
+            self._wake_at, self._has_slept = now + self._rng.uniform(0.5, 4), True
             client.disconnect()
         elif self._plan.value is None:  # no delta tells of a deletion
             self.fetch()
         elif self._plan.heard_again and not self._is_harmed:
             self._report({"uptime": int(now)})
+
+    def _doze(self, client: Client, now: float) -> None:
+        """A copy of the socket keeps the connection open, so that the broker learns nothing."""
+        earlier, self._abandoned = self._abandoned, cast("socket.socket", client.socket()).dup()
+        is_long = earlier is None and self._got_at is None and self._rng.random() < 0.5
+        self._wake_at, self._has_slept = now + (DOZE_S if is_long else self._rng.uniform(1, 8)), True
+        self._drop()
+        if earlier is not None:
+            earlier.close()
 
     # ---- the connection ----
 
@@ -110,7 +140,7 @@ class Animal:
         if "will" in self._kinds:
             client.will_set(self._topic + "update", '{"state": {"reported": {"connected": false}}}', qos=1)
         try:
-            client.connect(*self._broker, keepalive=3600)
+            client.connect(*self._broker, keepalive=2 if "dozes" in self._kinds else 3600)
         except OSError:
             return
         link = cast("socket.socket", client.socket())
@@ -123,7 +153,7 @@ class Animal:
 
         client.on_message, client.on_subscribe = self._received, self._subscribed
         client.on_socket_close = lambda *_: self._drop(link)
-        self._client = client
+        self._client, self._crash_at = client, time.monotonic() + CRASH_S
         asyncio.get_running_loop().add_reader(link.fileno(), read)
         client.subscribe([(self._topic + each, 1) for each in TOPICS])
 
@@ -223,7 +253,12 @@ class Animal:
         has_changed, self._runs = value != self._runs, value
         if value == self._plan.value:
             self._got_at = self._got_at or time.monotonic()
-        if self._is_harmed:
+        if self._is_harmed and self.device.harm in LATE_HARMS:
+            if has_changed:
+                self._crash_at = time.monotonic() + CRASH_S
+            if has_changed or (differs and "update" not in self._open):
+                self._report({FIELD: value})
+        elif self._is_harmed:
             self._open.clear()
             if self.device.harm == "cut":
                 self._report({FIELD: value})

@@ -1,7 +1,7 @@
 """Compares the verdicts of a rollout with what its simulated devices really run. Pure.
 
-A missed deadline breaks no rule: a device may be `failed` or `kept` although it is well. Only an obedient
-fleet must succeed, and that has minutes.
+A good rollout must not abort, and one for an obedient fleet must succeed. The others have deadlines that a
+fault can outlast, so there a device may be `failed` or `kept` although it is well.
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from holdfast_chaos.fleets.zoo_plan import GROWTH, Device, Plan, Value
+from holdfast_chaos.fleets.zoo_plan import GROWTH, LATE_HARMS, Device, Plan, Value
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 COUNT_S_MAX: Final = 6.0
 """Without a fault, a worker saves a decision within this time of counting the devices."""
+SIGNS_S: Final = 3.0
+"""So long after it has got the value, a device has crashed or restarted twice, and a bridge has noted it."""
 UNSENT: Final = ("waiting", "pending")
 BEHIND: Final = ("kept", "reverting")
 
@@ -55,6 +57,7 @@ class Observed:
         versions: what a device saw before and after its labels were set.
         reports: the last one that was accepted, and what the document has.
         refusals: of requests that AWS would have accepted.
+        reason: why the rollout has aborted by itself.
     """
 
     plan: Plan
@@ -65,9 +68,18 @@ class Observed:
     reports: dict[str, tuple[Value, Value]] = field(default_factory=dict)
     refusals: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
+    reason: str = ""
 
     def is_calm(self, since: float, until: float) -> bool:
         return not any(began < until and since < ended for began, ended in self.faults)
+
+    def is_unseen(self, device: Device) -> bool:
+        """Whether it crashed or began to reboot during a fault, so that the cluster saw only silence."""
+        got_at = self.looks[-1].devices[device.name].got_at if self.looks else None
+        if got_at is None or device.harm not in LATE_HARMS:
+            return False
+        is_silence_bad = self.plan.heard_again and device.harm == "crashes"
+        return not (is_silence_bad or self.is_calm(got_at, got_at + SIGNS_S))
 
 
 def judge(seen: Observed) -> CheckResult:
@@ -82,6 +94,7 @@ def judge(seen: Observed) -> CheckResult:
         "devices": len(seen.plan.devices),
         "reached": len(_reached(seen.looks[-1])) if seen.looks else 0,
         "faults": len(seen.faults),
+        "unseen": len(_passed_unseen(seen)),
     }
     return conclude("zoo", violations=found.values(), figures=figures)
 
@@ -90,15 +103,22 @@ def _reached(look: Look) -> list[str]:
     return [name for name, truth in look.devices.items() if truth.got_at is not None]
 
 
+def _passed_unseen(seen: Observed) -> list[str]:
+    unseen = [device.name for device in seen.plan.devices if seen.is_unseen(device)]
+    return [name for name in unseen if any(look.outcomes.get(name) == "succeeded" for look in seen.looks)]
+
+
 def _findings(seen: Observed) -> Iterator[Finding]:
     yield from (Finding("run", failure) for failure in seen.failures)
     for number, look in enumerate(seen.looks):
-        yield from _of_the_fleet(seen.plan, look)
+        yield from _of_the_fleet(seen, look)
         has_advanced = look.state == "done" or (number > 0 and look.stage > seen.looks[number - 1].stage)
         for device in seen.plan.devices:
             for rule, message in _of_a_device(seen, look, device, has_advanced=has_advanced):
                 habits = ", ".join(filter(None, (*sorted(device.kinds), device.harm))) or "plain"
                 yield Finding(rule, f"{message} ({habits}; the rollout is {look.state})", device.name)
+    if seen.plan.purpose == "good" and seen.reason:
+        yield Finding("aborted", f"a good rollout has aborted: {seen.reason}")
     if seen.plan.purpose == "obedient" and not seen.failures:
         yield from _of_the_obedient(seen)
     for name, (before, after) in seen.versions.items():
@@ -110,11 +130,13 @@ def _findings(seen: Observed) -> Iterator[Finding]:
     yield from (Finding("refused", text, name) for name, text in seen.refusals.items())
 
 
-def _of_the_fleet(plan: Plan, look: Look) -> Iterator[Finding]:
+def _of_the_fleet(seen: Observed, look: Look) -> Iterator[Finding]:
+    plan = seen.plan
+    must_stop = plan.purpose == "bad" and not any(map(seen.is_unseen, plan.devices))
     # The first stage cannot pass if the value harms every device. A running rollout may have grown since.
-    stage = 1 if plan.purpose == "bad" else look.stage
+    stage = 1 if must_stop else look.stage
     allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(look))
-    if reached > allowed and (plan.purpose == "bad" or look.state != "running"):
+    if reached > allowed and (must_stop or look.state != "running"):
         yield Finding("stage", f"{reached} devices have got the value, but stage {stage} allows {allowed}")
     if look.state == "done" and look.counts.get("trying"):
         yield Finding("growth", f"it is done while {look.counts['trying']} devices are trying")
@@ -127,7 +149,8 @@ def _of_a_device(
     seen: Observed, look: Look, device: Device, *, has_advanced: bool
 ) -> Iterator[tuple[str, str]]:
     outcome, (runs, got_at) = look.outcomes.get(device.name, "waiting"), look.devices[device.name]
-    if outcome == "succeeded" and (runs != seen.plan.value or device.harm):
+    is_harmed = bool(device.harm) and not seen.is_unseen(device)
+    if outcome == "succeeded" and (runs != seen.plan.value or is_harmed):
         yield "succeeded", f"it has succeeded, but runs {runs}"
     if runs != device.earlier and (outcome == "undone" or (look.state == "undone" and outcome not in BEHIND)):
         yield "undone", f"it is {outcome}, but runs {runs} instead of {device.earlier}"
@@ -136,7 +159,7 @@ def _of_a_device(
     if got_at is not None and got_at < look.began_at and outcome in UNSENT:
         yield "unjudged", f"it has got the value, but is {outcome}"
     # Plans allow no failure, so a device that is harmed or not yet judged holds its rollout back.
-    if has_advanced and got_at is not None and (device.harm or outcome in UNSENT):
+    if has_advanced and got_at is not None and (is_harmed or outcome in UNSENT):
         counted_at = look.unchanged_at - COUNT_S_MAX
         if got_at < counted_at and seen.is_calm(counted_at, look.began_at):
             yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"

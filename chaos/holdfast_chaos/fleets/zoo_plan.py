@@ -9,12 +9,14 @@ FIELD: Final = "interval"
 NEW: Final = 0
 """The value of a rollout. The earlier ones are positive."""
 GROWTH: Final = 3
-SOAK_S: Final = 0.5
+SOAK_S, LATE_SOAK_S = 0.5, 5.0
+"""The second is for fleets with one of LATE_HARMS."""
 PURPOSES: Final = ("obedient", "bad", "good", "partly bad", "bad", "unset")
 """Seeds take them in turn. An obedient fleet stays connected, so its rollout and its undo must succeed."""
 KINDS: Final = {
     "changes": "reports a value only when it changes",
     "sleeps": "has a persistent session, asks for its shadow only once, and is often off",
+    "dozes": "switches its radio off without a word, at first for longer than the deadline",
     "will": "has a last will that updates its shadow",
     "clears": "acknowledges a value by clearing `desired`",
     "versions": "sends the version that it knows with each report",
@@ -27,8 +29,11 @@ HARMS: Final = {
     "hangs": "never does anything again",
     "loops": "reports nothing until it gets another value",
     "cut": "reports it, and then loses its network",
+    "crashes": "reports it, and closes its connection for good during the soak time",
+    "reboots": "reports it, and restarts again and again until it gets another value",
 }
 """What a bad value does to a device."""
+LATE_HARMS: Final = ("crashes", "reboots")
 
 Value = int | None
 
@@ -77,13 +82,39 @@ class Plan(NamedTuple):
     def value(self) -> Value:
         return None if self.purpose == "unset" else NEW
 
+    @property
+    def soak_s(self) -> float:
+        return LATE_SOAK_S if any(device.harm in LATE_HARMS for device in self.devices) else SOAK_S
 
-def plan_of(seed: int) -> Plan:
+
+def plan_of(seed: int, *, shows_log: bool = True) -> Plan:
+    """Without the broker's log, only `heard_again` can show a crash, and nothing shows a restart."""
+    plan, rng = _plan_of(seed), random.Random(f"late {seed}")
+    if plan.purpose == "good":
+        devices = [
+            each._replace(kinds=each.kinds | {"dozes"})
+            if "sleeps" not in each.kinds and rng.random() < 0.4
+            else each
+            for each in plan.devices
+        ]
+        return plan._replace(devices=tuple(devices))
+    harms = LATE_HARMS if shows_log else ("crashes",) * plan.heard_again
+    share = rng.choice((0, 0.5, 1)) if harms else 0
+    devices = [
+        each._replace(harm=rng.choice(harms)) if each.harm and rng.random() < share else each
+        for each in plan.devices
+    ]
+    return plan._replace(devices=tuple(devices))
+
+
+def _plan_of(seed: int) -> Plan:
     rng, purpose = random.Random(f"zoo {seed}"), PURPOSES[seed % len(PURPOSES)]
     heard_again = purpose not in {"obedient", "unset"} and rng.random() < 0.4
     unfit = {"obedient": "sleeps", "unset": "clears"}.get(purpose)
     # Few kinds in each fleet, so that a whole canary can be of one.
-    kinds = rng.sample([kind for kind in KINDS if kind != unfit], 5 if purpose == "obedient" else 2)
+    kinds = rng.sample(
+        [kind for kind in KINDS if kind not in {unfit, "dozes"}], 5 if purpose == "obedient" else 2
+    )
     harms = ["cut", "cut", "hangs"] if heard_again else ["hangs", "loops"]
     harmed_share = {"bad": 1, "partly bad": 0.4}.get(purpose, 0)
     # Devices that were heard last go first, so a canary may pass before the value meets those that it harms.
@@ -101,5 +132,5 @@ def plan_of(seed: int) -> Plan:
         devices.append(
             Device(f"s{seed}-{number}", number, frozenset(own), harm, is_desired, is_away, forgets)
         )
-    patience_s = rng.uniform(0, 3) if rng.random() < 0.25 else 25
+    patience_s = rng.uniform(0, 3) if rng.random() < 0.25 else 35 if purpose == "good" else 25
     return Plan(seed, purpose, tuple(devices), rng.randint(1, 4), heard_again, patience_s, rng.random() < 0.7)

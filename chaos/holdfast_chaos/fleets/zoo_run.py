@@ -18,14 +18,14 @@ from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
 from holdfast_chaos.fleets.zoo_firmware import Animal
 from holdfast_chaos.fleets.zoo_judge import Look, Observed
-from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, SOAK_S, plan_of
+from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, plan_of
 
 WAVE: Final = 40
 """So many consecutive seeds share a cluster and its faults. Every second wave hides the broker's log."""
 FAULTS: Final = ("bridge killed", "broker stopped", "broker killed", "leader killed")
 PATIENT_S: Final = 120
-DEADLINES_S: Final = {"obedient": PATIENT_S, "bad": 3, "partly bad": 5, "good": 10, "unset": 5}
-"""By purpose. Short ones make a seed cheap, but then a restart aborts the rollout before its later stages."""
+DEADLINES_S: Final = {"obedient": PATIENT_S, "bad": 3, "partly bad": 5, "good": 25, "unset": 5}
+"""By purpose. Short ones make a seed cheap. That of a good rollout outlasts a fault, but not a deep sleep."""
 STARTS_S: Final = 6
 """The rollouts start within this time, so that a fault meets them in different states."""
 POLL_S: Final = 0.5
@@ -51,7 +51,10 @@ def wave_of(seed: int) -> int:
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> None:
     """The logs are written to `folder`."""
     failures: list[str] = []
-    left = {seed: Observed(plan_of(seed), options.shows_log, failures=failures) for seed in options.seeds}
+    left = {
+        seed: Observed(plan_of(seed, shows_log=options.shows_log), options.shows_log, failures=failures)
+        for seed in options.seeds
+    }
     config = OPEN if options.shows_log else OPEN.replace("log_dest topic\n", "")
     with Mosquitto(folder / "broker", config) as broker:
         destinations = {"default": {"broker": broker.url}}
@@ -177,12 +180,15 @@ class _Seed:
         """The rollout, its end, the return of those that are away, and the undo, or these two in reverse."""
         plan, rng = self._plan, random.Random(self._name)
         is_obedient, returns_first = plan.purpose == "obedient", rng.random() < 0.5
+        deadline_s = DEADLINES_S[plan.purpose]
+        if plan.purpose == "good" and not self.seen.shows_log:  # as the guide says, it must cover any sleep
+            deadline_s, returns_first = PATIENT_S, True
         await asyncio.sleep(rng.uniform(1, STARTS_S))
         for animal in self.animals:
             animal.is_busy = True
         await self._rollouts.start(
             self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
-            soak=SOAK_S, deadline=DEADLINES_S[plan.purpose], max_failures="0%",
+            soak=plan.soak_s, deadline=deadline_s, max_failures="0%",
             heard_again=plan.heard_again,
         )  # fmt: skip
         for _ in range(20):  # its whole canary may be away
@@ -206,7 +212,7 @@ class _Seed:
 
     async def _bring_back(self) -> None:
         for animal in self.animals:
-            animal.is_off = False
+            animal.wake()
         await _settled(self.animals)
 
     async def _must_reach(self, states: Sequence[str]) -> None:
@@ -219,6 +225,7 @@ class _Seed:
         while True:
             unchanged_at, self._polled_at = self._polled_at, time.monotonic()
             status = await patiently(partial(self._rollouts.get, self._name))
+            self.seen.reason = status.reason or ""
             is_new = not looks or (status.state, status.stage) != looks[-1][:2]
             if looks_anyway or (is_new and status.state in {"running", *ENDS}):
                 began_at, outcomes = time.monotonic(), await patiently(self._outcomes)

@@ -205,7 +205,11 @@ def show(options: Options, device: str, namespace: str) -> None:
     click.echo(
         "revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in showing.SECTIONS)
     )
-    desired, reported, delta = map(patches.fields, (found.desired, found.reported, found.delta))
+    if found.unconfirmed:
+        paths = ", ".join(patches.where(patches.path_of(each)) for each in found.unconfirmed)
+        click.echo(f"unconfirmed: {paths} (it may run a deleted value, or went down during a soak time)")
+    desired, reported = patches.fields(found.desired), patches.fields(found.reported)
+    delta = showing.differing(found)
     known, rows = found.reported.stamps | found.desired.stamps, []
     for path in sorted(desired | reported):
         revision, time_ms = known[patches.pointer(path)]

@@ -84,7 +84,7 @@ def list_devices(
 
     def row(device: Device) -> tuple[str, ...]:
         values = (showing.cell(value_at(showing.part(device, path[0]), path[1:])) for path in paths)
-        delta = showing.cut(",".join(map(patches.where, patches.fields(device.delta))))
+        delta = showing.cut(",".join(map(patches.where, showing.differing(device))))
         name, heard = patches.printable(device.name), time_text(device.heard_ms or 0)
         return name, heard, delta, showing.cut(showing.labels(device)), *values
 

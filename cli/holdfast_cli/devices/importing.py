@@ -166,11 +166,7 @@ class Import:
                 note("warning: the fields that --overwrite deletes are not counted without the right to read")
                 return
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
-        for path, count in self._deletions.texts.most_common(SHOWN):
-            note(
-                f"warning: {path} changes from text to a number or truth value on"
-                f" {count_text(count, 'device')}. For a table, `--column NAME {path}:text` keeps it text"
-            )
+        self._check_texts()
         if (gone := self._deletions).fields:
             paths = [f"{path} ({count})" for path, count in gone.paths.most_common(SHOWN)]
             option = "--merge" if self._merge else "--overwrite"
@@ -181,6 +177,18 @@ class Import:
                 + ". --merge keeps the fields that the file lacks"
                 * self._overwrite
             )
+
+    def _check_texts(self) -> None:
+        """A cell does not say whether 1234 is text, so only JSON or an option may change a field's type."""
+        for number, (path, count) in enumerate(self._deletions.texts.most_common()):
+            change = f"{path} changes from text to a number or truth value on {count_text(count, 'device')}"
+            if column := self._sources.guessed.get(path):
+                text = (
+                    f"{change}: use {column.as_kind('text')} to keep it text, or {column.as_kind('number')}"
+                )
+                raise CommandError(f"{text}\nNothing was imported", EXIT_REFUSED, invalid("file", text))
+            if number < SHOWN:
+                note(f"warning: {change}")
 
     async def _compare(self, client: Client, request: pb.DevicesImportRequest) -> None:
         before = effects.sections_of((await self._get(client, request.device)).document)

@@ -48,7 +48,7 @@ _OPTIONS = (
         callback=_checked,
         help="Only where this holds, such as 'reported/firmware<1.2'. May be repeated.",
     ),
-    click.option("--differs", is_flag=True, help="Only those that have not reported all desired values."),
+    click.option("--differs", is_flag=True, help="Only those that have not confirmed all their settings."),
     click.option("--silent-for", type=SECONDS, help="Only those not heard for this long, such as 10m."),
 )
 

@@ -27,6 +27,10 @@ def labels(device: Device) -> str:
     return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
 
 
+def differing(device: Device) -> list[patches.Path]:
+    return [*dict.fromkeys([*patches.fields(device.delta), *map(patches.path_of, device.unconfirmed)])]
+
+
 def connection_lines(device: Device) -> list[str]:
     found = device.connection
     lines = [f"connection: {found.state}" + f" since {time_text(found.since_ms or 0)}" * bool(found.since_ms)]
@@ -47,5 +51,5 @@ def fields(device: Device) -> Fields:
         "device": device.name, **sections, "delta": device.delta,
         "revisions": {name: section.revision for name, section in sections.items()},
         "created_ms": device.created_ms, "heard_ms": device.heard_ms, "version": device.version,
-        "connection": part(device, "connection"),
+        "connection": part(device, "connection"), "unconfirmed": list(device.unconfirmed),
     }  # fmt: skip

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 from holdfast._shared.documents import patches
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import VERDICTS, Outcome
 
 from holdfast_cli.commands import (
     Options,
@@ -41,14 +41,14 @@ _EXAMPLES = {
         # 20 devices first, and each must keep the value for 10 minutes
         $ holdfast rollout start mtu net/mtu=1400 --all --canary 20 --soak 10m -n fleet
 
-        # Again, for those that have failed
-        $ holdfast rollout status mtu --devices failed -o json -n fleet > failed.json
-        $ holdfast rollout start mtu-2 net/mtu=1300 --devices-from failed.json -n fleet
+        # Again, for the bad ones
+        $ holdfast rollout status mtu --devices bad -o json -n fleet > bad.json
+        $ holdfast rollout start mtu-2 net/mtu=1300 --devices-from bad.json -n fleet
 
         # The default of a site, also for devices that come later
         $ holdfast rollout start oslo tz=Europe/Oslo --label site=oslo --standing -n fleet
     """,
-    "status": "# Which devices have failed, and why\n$ holdfast rollout status dim --devices failed -n fleet",
+    "status": "# Which devices are bad, and why\n$ holdfast rollout status dim --devices bad -n fleet",
     "pause": "# Over the weekend\n$ holdfast rollout pause dim -n fleet",
     "resume": "# After a pause\n$ holdfast rollout resume dim -n fleet",
     "abort": "# No further device gets it\n$ holdfast rollout abort dim -n fleet",
@@ -91,13 +91,13 @@ _wait = click.option(
 @click.option("--canary", metavar="SHARE|COUNT", help="The first stage, such as 2% or 20. Default: 1%.")
 @click.option("--growth", type=float, help="The factor from one stage to the next. Default: 5.")
 @click.option("--rate", type=float, help="Devices written per second. Default: 1000.")
-@click.option("--soak", type=SECONDS, help="How long a device must report the values. Default: 1m.")
+@click.option("--soak", type=SECONDS, help="How long a device must stay well with the values. Default: 1m.")
 @click.option(
     "--deadline",
     type=SECONDS,
-    help="A device fails if it does not report them so long after it has fetched them. Default: 5m.",
+    help="A device is bad if it does not report them so long after receiving them. Default: 5m.",
 )
-@click.option("--max-failures", metavar="SHARE", help="Abort if more devices fail. Default: 10%.")
+@click.option("--max-failures", metavar="SHARE", help="Abort if more devices are bad. Default: 10%.")
 @click.option("--heard-again", is_flag=True, help="A device must also be heard after the soak time.")
 @click.option(
     "--standing",
@@ -114,8 +114,8 @@ def start(
 ) -> None:  # fmt: skip
     """Starts a rollout: first a canary, then growing stages.
 
-    It aborts by itself if too many devices fetch the change and do not report it. It is refused if it matches
-    no device, violates the schema for one, or sets a field that another rollout is setting.
+    It aborts by itself if too many devices do not report the change, or do not stay well. It is refused if it
+    matches no device, violates the schema for one, or sets a field of another running rollout.
     """
     if "=" in name or name.startswith("{"):
         raise click.UsageError(f"{name!r} looks like a setting: give the rollout a name first")
@@ -160,9 +160,10 @@ def _patch(
 @click.option(
     "--devices",
     "outcomes",
-    type=click.Choice([each.value for each in Outcome]),
+    type=click.Choice([*dict.fromkeys([*VERDICTS, *(each.value for each in Outcome)])]),
+    metavar="VERDICT",
     multiple=True,
-    help="List the devices that now have this outcome. May be repeated.",
+    help="List the devices that are now good, bad, unknown, waiting or overridden. May be repeated.",
 )
 @_wait
 @_in_namespace
@@ -208,7 +209,7 @@ def abort(options: Options, name: str, namespace: str) -> None:
 @click.argument("name")
 @_in_namespace
 def undo(options: Options, name: str, namespace: str) -> None:
-    """Ends a rollout, gives each device its earlier values, and waits for their reports until the deadline.
+    """Ends a rollout, gives each device its earlier values, and judges the devices as the rollout did.
 
     Fields that were set since then stay, and are listed. Exit code 1: some devices may still run the
     rollout's values, or the schema refuses their earlier ones. They are listed too.

@@ -37,7 +37,7 @@ _COLUMNS: Columns[Rollout] = {
     "STATE": "state",
     "STAGE": "stage",
     "DEVICES": lambda found: str(sum(found.counts.values())),
-    "OUTCOMES": showing.counts_text,
+    "VERDICTS": showing.counts_text,
 }
 
 
@@ -105,7 +105,7 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         raise CommandError(
             f"{count_text(left, 'device')} may still run the values of rollout {name}. One that is offline is"
             " sent its earlier values when it returns:"
-            f" see `holdfast rollout status {name} --devices kept -n {namespace}`."
+            f" see `holdfast rollout status {name} --devices bad --devices unknown -n {namespace}`."
             " MQTT tells devices of no deletion: where a field had no earlier value, set one"
         )
     if found.state == "undone" and (gone := found.counts["deleted"]):
@@ -126,7 +126,7 @@ def _print_some(options: Options, found: Rollout, what: str, devices: Sequence[R
         click.echo(f"\n{what} on {count_text(len(devices), 'device')}:")
         showing.print_devices(options, devices[:KEPT_ROWS_MAX])
         if len(devices) > KEPT_ROWS_MAX:
-            chosen = " ".join(f"--devices {each}" for each in sorted({it.outcome for it in devices}))
+            chosen = "--devices bad --devices unknown --devices overridden"
             note(f"all: `holdfast rollout status {found.name} {chosen} -n {found.namespace}`")
 
 

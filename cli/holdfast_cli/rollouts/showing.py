@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
-from holdfast._shared.rollouts import ENDS
+from holdfast._shared.rollouts import BAD, ENDS, UNKNOWN
 from holdfast._shared.text import span_text
 
 from holdfast_cli.commands import Options
@@ -24,8 +24,8 @@ def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None 
     if options.is_json:
         print_json(dataclasses.asdict(found) | (more or {}))
         return
-    is_planned, counts, where = found.state == "planned", found.counts, f"{found.name} -n {found.namespace}"
-    unhappy = " ".join(f"--devices {outcome}" for outcome in ("failed", "refused", "kept") if counts[outcome])
+    is_planned, where = found.state == "planned", f"{found.name} -n {found.namespace}"
+    unhappy = " ".join(f"--devices {verdict}" for verdict in (BAD, UNKNOWN) if found.verdicts[verdict])
     lines = {
         "rollout": found.name + ("" if is_planned else f", started {time_text(found.created_ms)}"),
         "state": "planned (dry run: nothing was changed)" if is_planned else found.state,
@@ -37,7 +37,7 @@ def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None 
         "desired": patches.dumps(found.desired),
         "selection": _selection_text(found.plan["selection"]),
         "rules": _rules_text(found.plan),
-        "failures": unhappy and f"see `holdfast rollout status {where} {unhappy}`",
+        "why": unhappy and f"see `holdfast rollout status {where} {unhappy}`",
         "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
     }
     for label, text in lines.items():
@@ -54,7 +54,7 @@ def print_devices(options: Options, devices: Sequence[RolloutDevice], empty: str
 
 
 def counts_text(found: Rollout) -> str:
-    return ", ".join(f"{count} {outcome}" for outcome, count in found.counts.items() if count)
+    return ", ".join(f"{count} {verdict}" for verdict, count in found.verdicts.items() if count)
 
 
 def _devices_text(found: Rollout) -> str:

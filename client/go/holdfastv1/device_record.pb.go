@@ -455,8 +455,10 @@ type DeviceRecord_Mark struct {
 	// A JSON array with [path, value] for each field that `desired` lacked: what the device reported before.
 	Fallbacks string `protobuf:"bytes,12,opt,name=fallbacks,proto3" json:"fallbacks,omitempty"`
 	// A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it.
-	Restored      string `protobuf:"bytes,13,opt,name=restored,proto3" json:"restored,omitempty"`
-	RestoredMs    int64  `protobuf:"zigzag64,14,opt,name=restored_ms,json=restoredMs,proto3" json:"restored_ms,omitempty"`
+	Restored   string `protobuf:"bytes,13,opt,name=restored,proto3" json:"restored,omitempty"`
+	RestoredMs int64  `protobuf:"zigzag64,14,opt,name=restored_ms,json=restoredMs,proto3" json:"restored_ms,omitempty"`
+	// Of the values, or after an undo of the restored ones. Absent: they were written below feature level 6.
+	Trial         *DeviceRecord_Trial `protobuf:"bytes,15,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -589,6 +591,138 @@ func (x *DeviceRecord_Mark) GetRestoredMs() int64 {
 	return 0
 }
 
+func (x *DeviceRecord_Mark) GetTrial() *DeviceRecord_Trial {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
+// What an MQTT bridge has seen of a device since it was sent the values of a mark. See signs.py.
+type DeviceRecord_Trial struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	SoakMs uint64                 `protobuf:"varint,1,opt,name=soak_ms,json=soakMs,proto3" json:"soak_ms,omitempty"`
+	// The device has not asked for the values, and was not heard since.
+	Unasked bool `protobuf:"varint,2,opt,name=unasked,proto3" json:"unasked,omitempty"`
+	// Of the bridge that has sent them, or has noted the last event.
+	Run uint64 `protobuf:"fixed64,3,opt,name=run,proto3" json:"run,omitempty"`
+	// The deadline counts from then, if that is later than the fetch.
+	ReceivedMs  int64 `protobuf:"zigzag64,4,opt,name=received_ms,json=receivedMs,proto3" json:"received_ms,omitempty"`
+	FirstSignMs int64 `protobuf:"zigzag64,5,opt,name=first_sign_ms,json=firstSignMs,proto3" json:"first_sign_ms,omitempty"`
+	// The soak time counts from then, if that is later than the report.
+	CalmMs int64 `protobuf:"zigzag64,6,opt,name=calm_ms,json=calmMs,proto3" json:"calm_ms,omitempty"`
+	// It has lost its connection, and has not come back.
+	Away bool `protobuf:"varint,7,opt,name=away,proto3" json:"away,omitempty"`
+	// It has disconnected against its habit, so each return counts as a restart.
+	Restarts bool `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	// Sleep does not explain a sign.
+	Grave bool `protobuf:"varint,9,opt,name=grave,proto3" json:"grave,omitempty"`
+	// How many there were, up to 2.
+	Signs         uint32 `protobuf:"varint,10,opt,name=signs,proto3" json:"signs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRecord_Trial) Reset() {
+	*x = DeviceRecord_Trial{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRecord_Trial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRecord_Trial) ProtoMessage() {}
+
+func (x *DeviceRecord_Trial) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRecord_Trial.ProtoReflect.Descriptor instead.
+func (*DeviceRecord_Trial) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 3}
+}
+
+func (x *DeviceRecord_Trial) GetSoakMs() uint64 {
+	if x != nil {
+		return x.SoakMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Trial) GetUnasked() bool {
+	if x != nil {
+		return x.Unasked
+	}
+	return false
+}
+
+func (x *DeviceRecord_Trial) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Trial) GetReceivedMs() int64 {
+	if x != nil {
+		return x.ReceivedMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Trial) GetFirstSignMs() int64 {
+	if x != nil {
+		return x.FirstSignMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Trial) GetCalmMs() int64 {
+	if x != nil {
+		return x.CalmMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Trial) GetAway() bool {
+	if x != nil {
+		return x.Away
+	}
+	return false
+}
+
+func (x *DeviceRecord_Trial) GetRestarts() bool {
+	if x != nil {
+		return x.Restarts
+	}
+	return false
+}
+
+func (x *DeviceRecord_Trial) GetGrave() bool {
+	if x != nil {
+		return x.Grave
+	}
+	return false
+}
+
+func (x *DeviceRecord_Trial) GetSigns() uint32 {
+	if x != nil {
+		return x.Signs
+	}
+	return 0
+}
+
 // From DeviceConnectionNote. Its times count from 1970.
 type DeviceRecord_Connection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -600,13 +734,15 @@ type DeviceRecord_Connection struct {
 	Rejection     string `protobuf:"bytes,5,opt,name=rejection,proto3" json:"rejection,omitempty"`
 	RejectionMs   uint64 `protobuf:"varint,6,opt,name=rejection_ms,json=rejectionMs,proto3" json:"rejection_ms,omitempty"`
 	AcceptedSince bool   `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
+	// DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to. Needs feature level 6.
+	WasBrief      *bool `protobuf:"varint,8,opt,name=was_brief,json=wasBrief,proto3,oneof" json:"was_brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeviceRecord_Connection) Reset() {
 	*x = DeviceRecord_Connection{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +754,7 @@ func (x *DeviceRecord_Connection) String() string {
 func (*DeviceRecord_Connection) ProtoMessage() {}
 
 func (x *DeviceRecord_Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +767,7 @@ func (x *DeviceRecord_Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRecord_Connection.ProtoReflect.Descriptor instead.
 func (*DeviceRecord_Connection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 3}
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 4}
 }
 
 func (x *DeviceRecord_Connection) GetRun() uint64 {
@@ -683,11 +819,18 @@ func (x *DeviceRecord_Connection) GetAcceptedSince() bool {
 	return false
 }
 
+func (x *DeviceRecord_Connection) GetWasBrief() bool {
+	if x != nil && x.WasBrief != nil {
+		return *x.WasBrief
+	}
+	return false
+}
+
 var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd2\f\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc2\x0f\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -721,7 +864,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\acontent\x18\x02 \x01(\aR\acontent\x12\x16\n" +
 	"\x06answer\x18\x03 \x01(\x04R\x06answer\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
-	"\acreated\x18\x05 \x01(\bR\acreated\x1a\xa2\x03\n" +
+	"\acreated\x18\x05 \x01(\bR\acreated\x1a\xd9\x03\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -739,9 +882,23 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\tfallbacks\x18\f \x01(\tR\tfallbacks\x12\x1a\n" +
 	"\brestored\x18\r \x01(\tR\brestored\x12\x1f\n" +
 	"\vrestored_ms\x18\x0e \x01(\x12R\n" +
-	"restoredMsB\v\n" +
+	"restoredMs\x125\n" +
+	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trialB\v\n" +
 	"\t_given_msB\r\n" +
-	"\v_fetched_ms\x1a\xd7\x01\n" +
+	"\v_fetched_ms\x1a\x86\x02\n" +
+	"\x05Trial\x12\x17\n" +
+	"\asoak_ms\x18\x01 \x01(\x04R\x06soakMs\x12\x18\n" +
+	"\aunasked\x18\x02 \x01(\bR\aunasked\x12\x10\n" +
+	"\x03run\x18\x03 \x01(\x06R\x03run\x12\x1f\n" +
+	"\vreceived_ms\x18\x04 \x01(\x12R\n" +
+	"receivedMs\x12\"\n" +
+	"\rfirst_sign_ms\x18\x05 \x01(\x12R\vfirstSignMs\x12\x17\n" +
+	"\acalm_ms\x18\x06 \x01(\x12R\x06calmMs\x12\x12\n" +
+	"\x04away\x18\a \x01(\bR\x04away\x12\x1a\n" +
+	"\brestarts\x18\b \x01(\bR\brestarts\x12\x14\n" +
+	"\x05grave\x18\t \x01(\bR\x05grave\x12\x14\n" +
+	"\x05signs\x18\n" +
+	" \x01(\rR\x05signs\x1a\x87\x02\n" +
 	"\n" +
 	"Connection\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
@@ -750,7 +907,10 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\bsince_ms\x18\x04 \x01(\x04R\asinceMs\x12\x1c\n" +
 	"\trejection\x18\x05 \x01(\tR\trejection\x12!\n" +
 	"\frejection_ms\x18\x06 \x01(\x04R\vrejectionMs\x12%\n" +
-	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSinceB\v\n" +
+	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSince\x12 \n" +
+	"\twas_brief\x18\b \x01(\bH\x00R\bwasBrief\x88\x01\x01B\f\n" +
+	"\n" +
+	"_was_briefB\v\n" +
 	"\t_heard_msJ\x04\b\a\x10\b\"\x82\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
@@ -771,15 +931,16 @@ func file_holdfast_v1_device_record_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_device_record_proto_rawDescData
 }
 
-var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_holdfast_v1_device_record_proto_goTypes = []any{
 	(*DeviceRecord)(nil),            // 0: holdfast.v1.DeviceRecord
 	(*DeviceSearch)(nil),            // 1: holdfast.v1.DeviceSearch
 	(*DeviceRecord_Section)(nil),    // 2: holdfast.v1.DeviceRecord.Section
 	(*DeviceRecord_Receipt)(nil),    // 3: holdfast.v1.DeviceRecord.Receipt
 	(*DeviceRecord_Mark)(nil),       // 4: holdfast.v1.DeviceRecord.Mark
-	(*DeviceRecord_Connection)(nil), // 5: holdfast.v1.DeviceRecord.Connection
-	(*DeviceSelection)(nil),         // 6: holdfast.v1.DeviceSelection
+	(*DeviceRecord_Trial)(nil),      // 5: holdfast.v1.DeviceRecord.Trial
+	(*DeviceRecord_Connection)(nil), // 6: holdfast.v1.DeviceRecord.Connection
+	(*DeviceSelection)(nil),         // 7: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	2, // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
@@ -787,13 +948,14 @@ var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	2, // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
 	3, // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
 	4, // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
-	5, // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
-	6, // 6: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	6, // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
+	7, // 6: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
+	5, // 7: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_device_record_proto_init() }
@@ -804,13 +966,14 @@ func file_holdfast_v1_device_record_proto_init() {
 	file_holdfast_v1_devices_proto_init()
 	file_holdfast_v1_device_record_proto_msgTypes[0].OneofWrappers = []any{}
 	file_holdfast_v1_device_record_proto_msgTypes[4].OneofWrappers = []any{}
+	file_holdfast_v1_device_record_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_device_record_proto_rawDesc), len(file_holdfast_v1_device_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

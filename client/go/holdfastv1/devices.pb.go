@@ -23,6 +23,64 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type DeviceConnectionEvent_Kind int32
+
+const (
+	DeviceConnectionEvent_KIND_UNSPECIFIED DeviceConnectionEvent_Kind = 0
+	DeviceConnectionEvent_KIND_CAME        DeviceConnectionEvent_Kind = 1
+	// The device has sent DISCONNECT.
+	DeviceConnectionEvent_KIND_GOODBYE DeviceConnectionEvent_Kind = 2
+	// The connection was closed without that.
+	DeviceConnectionEvent_KIND_CLOSED DeviceConnectionEvent_Kind = 3
+	// It has timed out, or the device has opened another in its place.
+	DeviceConnectionEvent_KIND_SILENT DeviceConnectionEvent_Kind = 4
+)
+
+// Enum value maps for DeviceConnectionEvent_Kind.
+var (
+	DeviceConnectionEvent_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "KIND_CAME",
+		2: "KIND_GOODBYE",
+		3: "KIND_CLOSED",
+		4: "KIND_SILENT",
+	}
+	DeviceConnectionEvent_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"KIND_CAME":        1,
+		"KIND_GOODBYE":     2,
+		"KIND_CLOSED":      3,
+		"KIND_SILENT":      4,
+	}
+)
+
+func (x DeviceConnectionEvent_Kind) Enum() *DeviceConnectionEvent_Kind {
+	p := new(DeviceConnectionEvent_Kind)
+	*p = x
+	return p
+}
+
+func (x DeviceConnectionEvent_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DeviceConnectionEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_devices_proto_enumTypes[0].Descriptor()
+}
+
+func (DeviceConnectionEvent_Kind) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_devices_proto_enumTypes[0]
+}
+
+func (x DeviceConnectionEvent_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DeviceConnectionEvent_Kind.Descriptor instead.
+func (DeviceConnectionEvent_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2, 0}
+}
+
 type DevicesImportResponse_Result int32
 
 const (
@@ -64,11 +122,11 @@ func (x DevicesImportResponse_Result) String() string {
 }
 
 func (DevicesImportResponse_Result) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_devices_proto_enumTypes[0].Descriptor()
+	return file_holdfast_v1_devices_proto_enumTypes[1].Descriptor()
 }
 
 func (DevicesImportResponse_Result) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_devices_proto_enumTypes[0]
+	return &file_holdfast_v1_devices_proto_enumTypes[1]
 }
 
 func (x DevicesImportResponse_Result) Number() protoreflect.EnumNumber {
@@ -77,7 +135,7 @@ func (x DevicesImportResponse_Result) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DevicesImportResponse_Result.Descriptor instead.
 func (DevicesImportResponse_Result) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9, 0}
 }
 
 // As holdfast.v1.Level.
@@ -120,11 +178,11 @@ func (x DevicesGetRequest_Level) String() string {
 }
 
 func (DevicesGetRequest_Level) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_devices_proto_enumTypes[1].Descriptor()
+	return file_holdfast_v1_devices_proto_enumTypes[2].Descriptor()
 }
 
 func (DevicesGetRequest_Level) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_devices_proto_enumTypes[1]
+	return &file_holdfast_v1_devices_proto_enumTypes[2]
 }
 
 func (x DevicesGetRequest_Level) Number() protoreflect.EnumNumber {
@@ -133,7 +191,7 @@ func (x DevicesGetRequest_Level) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DevicesGetRequest_Level.Descriptor instead.
 func (DevicesGetRequest_Level) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10, 0}
 }
 
 type DeviceDoubt_Kind int32
@@ -182,11 +240,11 @@ func (x DeviceDoubt_Kind) String() string {
 }
 
 func (DeviceDoubt_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_devices_proto_enumTypes[2].Descriptor()
+	return file_holdfast_v1_devices_proto_enumTypes[3].Descriptor()
 }
 
 func (DeviceDoubt_Kind) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_devices_proto_enumTypes[2]
+	return &file_holdfast_v1_devices_proto_enumTypes[3]
 }
 
 func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
@@ -195,7 +253,7 @@ func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceDoubt_Kind.Descriptor instead.
 func (DeviceDoubt_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type DevicesUpdateRequest struct {
@@ -424,6 +482,8 @@ type DeviceConnectionNote struct {
 	RejectionAgoMs uint64 `protobuf:"varint,6,opt,name=rejection_ago_ms,json=rejectionAgoMs,proto3" json:"rejection_ago_ms,omitempty"`
 	// A later request was accepted.
 	AcceptedSince bool `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
+	// For the verdicts of rollouts, oldest first. At most 8 count, and none below feature level 6.
+	Events        []*DeviceConnectionEvent `protobuf:"bytes,8,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,6 +567,85 @@ func (x *DeviceConnectionNote) GetAcceptedSince() bool {
 	return false
 }
 
+func (x *DeviceConnectionNote) GetEvents() []*DeviceConnectionEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+// A connection of a device has begun or ended.
+type DeviceConnectionEvent struct {
+	state protoimpl.MessageState     `protogen:"open.v1"`
+	Kind  DeviceConnectionEvent_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.DeviceConnectionEvent_Kind" json:"kind,omitempty"`
+	// When the broker noticed it.
+	AgoMs uint64 `protobuf:"varint,2,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"`
+	// The connection may have ended so much earlier.
+	UnnoticedMs uint64 `protobuf:"varint,3,opt,name=unnoticed_ms,json=unnoticedMs,proto3" json:"unnoticed_ms,omitempty"`
+	// It is not known to have lasted 5 minutes.
+	Brief         bool `protobuf:"varint,4,opt,name=brief,proto3" json:"brief,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceConnectionEvent) Reset() {
+	*x = DeviceConnectionEvent{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceConnectionEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceConnectionEvent) ProtoMessage() {}
+
+func (x *DeviceConnectionEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceConnectionEvent.ProtoReflect.Descriptor instead.
+func (*DeviceConnectionEvent) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DeviceConnectionEvent) GetKind() DeviceConnectionEvent_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return DeviceConnectionEvent_KIND_UNSPECIFIED
+}
+
+func (x *DeviceConnectionEvent) GetAgoMs() uint64 {
+	if x != nil {
+		return x.AgoMs
+	}
+	return 0
+}
+
+func (x *DeviceConnectionEvent) GetUnnoticedMs() uint64 {
+	if x != nil {
+		return x.UnnoticedMs
+	}
+	return 0
+}
+
+func (x *DeviceConnectionEvent) GetBrief() bool {
+	if x != nil {
+		return x.Brief
+	}
+	return false
+}
+
 type DevicesUpdateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest revision of these sections afterwards. It stays the same if the patches change nothing.
@@ -530,7 +669,7 @@ type DevicesUpdateResponse struct {
 
 func (x *DevicesUpdateResponse) Reset() {
 	*x = DevicesUpdateResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +681,7 @@ func (x *DevicesUpdateResponse) String() string {
 func (*DevicesUpdateResponse) ProtoMessage() {}
 
 func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +694,7 @@ func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesUpdateResponse.ProtoReflect.Descriptor instead.
 func (*DevicesUpdateResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DevicesUpdateResponse) GetRevision() uint64 {
@@ -629,7 +768,7 @@ type DeviceChanges struct {
 
 func (x *DeviceChanges) Reset() {
 	*x = DeviceChanges{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +780,7 @@ func (x *DeviceChanges) String() string {
 func (*DeviceChanges) ProtoMessage() {}
 
 func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +793,7 @@ func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceChanges.ProtoReflect.Descriptor instead.
 func (*DeviceChanges) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DeviceChanges) GetDesired() string {
@@ -699,7 +838,7 @@ type DevicesHistoryRequest struct {
 
 func (x *DevicesHistoryRequest) Reset() {
 	*x = DevicesHistoryRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +850,7 @@ func (x *DevicesHistoryRequest) String() string {
 func (*DevicesHistoryRequest) ProtoMessage() {}
 
 func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +863,7 @@ func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryRequest.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DevicesHistoryRequest) GetNamespace() string {
@@ -767,7 +906,7 @@ type DevicesHistoryResponse struct {
 
 func (x *DevicesHistoryResponse) Reset() {
 	*x = DevicesHistoryResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -779,7 +918,7 @@ func (x *DevicesHistoryResponse) String() string {
 func (*DevicesHistoryResponse) ProtoMessage() {}
 
 func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -792,7 +931,7 @@ func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryResponse.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DevicesHistoryResponse) GetChanges() []*DeviceFieldChange {
@@ -834,7 +973,7 @@ type DeviceFieldChange struct {
 
 func (x *DeviceFieldChange) Reset() {
 	*x = DeviceFieldChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +985,7 @@ func (x *DeviceFieldChange) String() string {
 func (*DeviceFieldChange) ProtoMessage() {}
 
 func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +998,7 @@ func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceFieldChange.ProtoReflect.Descriptor instead.
 func (*DeviceFieldChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeviceFieldChange) GetRevision() uint64 {
@@ -947,7 +1086,7 @@ type DevicesImportRequest struct {
 
 func (x *DevicesImportRequest) Reset() {
 	*x = DevicesImportRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1098,7 @@ func (x *DevicesImportRequest) String() string {
 func (*DevicesImportRequest) ProtoMessage() {}
 
 func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1111,7 @@ func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportRequest.ProtoReflect.Descriptor instead.
 func (*DevicesImportRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DevicesImportRequest) GetNamespace() string {
@@ -1035,7 +1174,7 @@ type DevicesImportResponse struct {
 
 func (x *DevicesImportResponse) Reset() {
 	*x = DevicesImportResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1186,7 @@ func (x *DevicesImportResponse) String() string {
 func (*DevicesImportResponse) ProtoMessage() {}
 
 func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1199,7 @@ func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportResponse.ProtoReflect.Descriptor instead.
 func (*DevicesImportResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DevicesImportResponse) GetResult() DevicesImportResponse_Result {
@@ -1092,14 +1231,16 @@ type DevicesGetRequest struct {
 	WithToken bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// The caller passes the settings on to the device. For rollouts, the device has then fetched them, as after a Sync,
 	// a Watch of `desired`, or its own Get. Needs the rights of Sync.
-	Fetch         bool `protobuf:"varint,15,opt,name=fetch,proto3" json:"fetch,omitempty"`
+	Fetch bool `protobuf:"varint,15,opt,name=fetch,proto3" json:"fetch,omitempty"`
+	// With `fetch`: the device has not asked for them, so it may be asleep. Ignored below feature level 6.
+	Unasked       bool `protobuf:"varint,16,opt,name=unasked,proto3" json:"unasked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesGetRequest) Reset() {
 	*x = DevicesGetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1252,7 @@ func (x *DevicesGetRequest) String() string {
 func (*DevicesGetRequest) ProtoMessage() {}
 
 func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1265,7 @@ func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DevicesGetRequest) GetNamespace() string {
@@ -1176,6 +1317,13 @@ func (x *DevicesGetRequest) GetFetch() bool {
 	return false
 }
 
+func (x *DevicesGetRequest) GetUnasked() bool {
+	if x != nil {
+		return x.Unasked
+	}
+	return false
+}
+
 type DevicesGetResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent: there is none.
@@ -1189,7 +1337,7 @@ type DevicesGetResponse struct {
 
 func (x *DevicesGetResponse) Reset() {
 	*x = DevicesGetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1349,7 @@ func (x *DevicesGetResponse) String() string {
 func (*DevicesGetResponse) ProtoMessage() {}
 
 func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1362,7 @@ func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DevicesGetResponse) GetDocument() *DeviceDocument {
@@ -1264,8 +1412,9 @@ type DeviceDocument struct {
 	Rollouts map[string]string `protobuf:"bytes,16,rep,name=rollouts,proto3" json:"rollouts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// In listings, and in Get without `fetch`. Absent: no MQTT bridge has noted anything, so the state is unknown.
 	Connection *DeviceConnection `protobuf:"bytes,17,opt,name=connection,proto3" json:"connection,omitempty"`
-	// JSON Pointers of fields that a rollout or its undo has deleted, while the device may still run the value. No delta
-	// shows them. Present with `fields`.
+	// JSON Pointers of fields that are not in sync, though no delta shows them: a rollout or its undo has deleted a value
+	// that the device may still run, or the device went down after it had reported one. Nodes up to 0.4.0 give only the
+	// former, and only with `fields`.
 	Unconfirmed   []string `protobuf:"bytes,18,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1273,7 +1422,7 @@ type DeviceDocument struct {
 
 func (x *DeviceDocument) Reset() {
 	*x = DeviceDocument{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1434,7 @@ func (x *DeviceDocument) String() string {
 func (*DeviceDocument) ProtoMessage() {}
 
 func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1447,7 @@ func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDocument.ProtoReflect.Descriptor instead.
 func (*DeviceDocument) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeviceDocument) GetDevice() string {
@@ -1411,7 +1560,7 @@ type DeviceConnection struct {
 
 func (x *DeviceConnection) Reset() {
 	*x = DeviceConnection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1423,7 +1572,7 @@ func (x *DeviceConnection) String() string {
 func (*DeviceConnection) ProtoMessage() {}
 
 func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1436,7 +1585,7 @@ func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceConnection.ProtoReflect.Descriptor instead.
 func (*DeviceConnection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeviceConnection) GetState() string {
@@ -1489,7 +1638,7 @@ type DeviceSection struct {
 
 func (x *DeviceSection) Reset() {
 	*x = DeviceSection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +1650,7 @@ func (x *DeviceSection) String() string {
 func (*DeviceSection) ProtoMessage() {}
 
 func (x *DeviceSection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +1663,7 @@ func (x *DeviceSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSection.ProtoReflect.Descriptor instead.
 func (*DeviceSection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeviceSection) GetJson() string {
@@ -1558,7 +1707,7 @@ type DeviceField struct {
 
 func (x *DeviceField) Reset() {
 	*x = DeviceField{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1719,7 @@ func (x *DeviceField) String() string {
 func (*DeviceField) ProtoMessage() {}
 
 func (x *DeviceField) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1732,7 @@ func (x *DeviceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceField.ProtoReflect.Descriptor instead.
 func (*DeviceField) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeviceField) GetPath() string {
@@ -1628,7 +1777,7 @@ type DeviceSelection struct {
 	// and rollouts refuse it.
 	// A device does not match if its field is missing or cannot be compared with VALUE. Responses tell of such devices.
 	Where []string `protobuf:"bytes,3,rep,name=where,proto3" json:"where,omitempty"`
-	// The delta is not empty.
+	// The delta is not empty, or a field is `unconfirmed`.
 	Differs bool `protobuf:"varint,4,opt,name=differs,proto3" json:"differs,omitempty"`
 	// Not heard for at least so long, or never. A device may show 30 s late.
 	SilentMs      uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
@@ -1638,7 +1787,7 @@ type DeviceSelection struct {
 
 func (x *DeviceSelection) Reset() {
 	*x = DeviceSelection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1799,7 @@ func (x *DeviceSelection) String() string {
 func (*DeviceSelection) ProtoMessage() {}
 
 func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1812,7 @@ func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSelection.ProtoReflect.Descriptor instead.
 func (*DeviceSelection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeviceSelection) GetPrefix() string {
@@ -1708,7 +1857,7 @@ type DevicesListRequest struct {
 	// Of the device's name.
 	Prefix string            `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The delta is not empty.
+	// As in DeviceSelection.
 	Differs bool `protobuf:"varint,4,opt,name=differs,proto3" json:"differs,omitempty"`
 	// Not heard for at least so long, or never. A device may show 30 s late.
 	SilentMs uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
@@ -1724,7 +1873,7 @@ type DevicesListRequest struct {
 
 func (x *DevicesListRequest) Reset() {
 	*x = DevicesListRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1885,7 @@ func (x *DevicesListRequest) String() string {
 func (*DevicesListRequest) ProtoMessage() {}
 
 func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1898,7 @@ func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListRequest.ProtoReflect.Descriptor instead.
 func (*DevicesListRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DevicesListRequest) GetNamespace() string {
@@ -1822,7 +1971,7 @@ type DevicesListResponse struct {
 
 func (x *DevicesListResponse) Reset() {
 	*x = DevicesListResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1983,7 @@ func (x *DevicesListResponse) String() string {
 func (*DevicesListResponse) ProtoMessage() {}
 
 func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1996,7 @@ func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListResponse.ProtoReflect.Descriptor instead.
 func (*DevicesListResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DevicesListResponse) GetDocuments() []*DeviceDocument {
@@ -1885,7 +2034,7 @@ type DevicesFindRequest struct {
 
 func (x *DevicesFindRequest) Reset() {
 	*x = DevicesFindRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1897,7 +2046,7 @@ func (x *DevicesFindRequest) String() string {
 func (*DevicesFindRequest) ProtoMessage() {}
 
 func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1910,7 +2059,7 @@ func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindRequest.ProtoReflect.Descriptor instead.
 func (*DevicesFindRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DevicesFindRequest) GetNamespace() string {
@@ -1961,7 +2110,7 @@ type DevicesFindResponse struct {
 
 func (x *DevicesFindResponse) Reset() {
 	*x = DevicesFindResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1973,7 +2122,7 @@ func (x *DevicesFindResponse) String() string {
 func (*DevicesFindResponse) ProtoMessage() {}
 
 func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1986,7 +2135,7 @@ func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindResponse.ProtoReflect.Descriptor instead.
 func (*DevicesFindResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DevicesFindResponse) GetDocuments() []*DeviceDocument {
@@ -2033,7 +2182,7 @@ type DeviceDoubt struct {
 
 func (x *DeviceDoubt) Reset() {
 	*x = DeviceDoubt{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2045,7 +2194,7 @@ func (x *DeviceDoubt) String() string {
 func (*DeviceDoubt) ProtoMessage() {}
 
 func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2058,7 +2207,7 @@ func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDoubt.ProtoReflect.Descriptor instead.
 func (*DeviceDoubt) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeviceDoubt) GetAbout() string {
@@ -2112,7 +2261,7 @@ type DevicesCountRequest struct {
 
 func (x *DevicesCountRequest) Reset() {
 	*x = DevicesCountRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2273,7 @@ func (x *DevicesCountRequest) String() string {
 func (*DevicesCountRequest) ProtoMessage() {}
 
 func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2286,7 @@ func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountRequest.ProtoReflect.Descriptor instead.
 func (*DevicesCountRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DevicesCountRequest) GetNamespace() string {
@@ -2191,7 +2340,7 @@ type DevicesCountResponse struct {
 
 func (x *DevicesCountResponse) Reset() {
 	*x = DevicesCountResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2203,7 +2352,7 @@ func (x *DevicesCountResponse) String() string {
 func (*DevicesCountResponse) ProtoMessage() {}
 
 func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2216,7 +2365,7 @@ func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DevicesCountResponse) GetTotal() uint64 {
@@ -2267,7 +2416,7 @@ type DevicesWatchFleetRequest struct {
 
 func (x *DevicesWatchFleetRequest) Reset() {
 	*x = DevicesWatchFleetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2279,7 +2428,7 @@ func (x *DevicesWatchFleetRequest) String() string {
 func (*DevicesWatchFleetRequest) ProtoMessage() {}
 
 func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2292,7 +2441,7 @@ func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DevicesWatchFleetRequest) GetNamespace() string {
@@ -2329,7 +2478,7 @@ type DevicesWatchFleetResponse struct {
 
 func (x *DevicesWatchFleetResponse) Reset() {
 	*x = DevicesWatchFleetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2490,7 @@ func (x *DevicesWatchFleetResponse) String() string {
 func (*DevicesWatchFleetResponse) ProtoMessage() {}
 
 func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2503,7 @@ func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DevicesWatchFleetResponse) GetChanges() []*FleetChange {
@@ -2390,7 +2539,7 @@ type FleetChange struct {
 
 func (x *FleetChange) Reset() {
 	*x = FleetChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2551,7 @@ func (x *FleetChange) String() string {
 func (*FleetChange) ProtoMessage() {}
 
 func (x *FleetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2564,7 @@ func (x *FleetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetChange.ProtoReflect.Descriptor instead.
 func (*FleetChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FleetChange) GetDevice() string {
@@ -2487,7 +2636,7 @@ type DevicesSyncRequest struct {
 
 func (x *DevicesSyncRequest) Reset() {
 	*x = DevicesSyncRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2648,7 @@ func (x *DevicesSyncRequest) String() string {
 func (*DevicesSyncRequest) ProtoMessage() {}
 
 func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2661,7 @@ func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSyncRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DevicesSyncRequest) GetNamespace() string {
@@ -2598,7 +2747,7 @@ type DevicesSyncResponse struct {
 
 func (x *DevicesSyncResponse) Reset() {
 	*x = DevicesSyncResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2610,7 +2759,7 @@ func (x *DevicesSyncResponse) String() string {
 func (*DevicesSyncResponse) ProtoMessage() {}
 
 func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2623,7 +2772,7 @@ func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSyncResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DevicesSyncResponse) GetPatch() string {
@@ -2683,7 +2832,7 @@ type DevicesWatchRequest struct {
 
 func (x *DevicesWatchRequest) Reset() {
 	*x = DevicesWatchRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2844,7 @@ func (x *DevicesWatchRequest) String() string {
 func (*DevicesWatchRequest) ProtoMessage() {}
 
 func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2857,7 @@ func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DevicesWatchRequest) GetNamespace() string {
@@ -2766,7 +2915,7 @@ type DevicesWatchResponse struct {
 
 func (x *DevicesWatchResponse) Reset() {
 	*x = DevicesWatchResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2927,7 @@ func (x *DevicesWatchResponse) String() string {
 func (*DevicesWatchResponse) ProtoMessage() {}
 
 func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2940,7 @@ func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DevicesWatchResponse) GetPatch() string {
@@ -2861,7 +3010,7 @@ type DevicesDeleteRequest struct {
 
 func (x *DevicesDeleteRequest) Reset() {
 	*x = DevicesDeleteRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +3022,7 @@ func (x *DevicesDeleteRequest) String() string {
 func (*DevicesDeleteRequest) ProtoMessage() {}
 
 func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +3035,7 @@ func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteRequest.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DevicesDeleteRequest) GetNamespace() string {
@@ -2945,7 +3094,7 @@ type DevicesDeleteResponse struct {
 
 func (x *DevicesDeleteResponse) Reset() {
 	*x = DevicesDeleteResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3106,7 @@ func (x *DevicesDeleteResponse) String() string {
 func (*DevicesDeleteResponse) ProtoMessage() {}
 
 func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3119,7 @@ func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteResponse.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DevicesDeleteResponse) GetDeleted() bool {
@@ -3003,7 +3152,7 @@ type DevicesGetSchemaRequest struct {
 
 func (x *DevicesGetSchemaRequest) Reset() {
 	*x = DevicesGetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3164,7 @@ func (x *DevicesGetSchemaRequest) String() string {
 func (*DevicesGetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3177,7 @@ func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DevicesGetSchemaRequest) GetNamespace() string {
@@ -3048,7 +3197,7 @@ type DevicesGetSchemaResponse struct {
 
 func (x *DevicesGetSchemaResponse) Reset() {
 	*x = DevicesGetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3209,7 @@ func (x *DevicesGetSchemaResponse) String() string {
 func (*DevicesGetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3222,7 @@ func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DevicesGetSchemaResponse) GetSchema() string {
@@ -3094,7 +3243,7 @@ type DevicesSetSchemaRequest struct {
 
 func (x *DevicesSetSchemaRequest) Reset() {
 	*x = DevicesSetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3255,7 @@ func (x *DevicesSetSchemaRequest) String() string {
 func (*DevicesSetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3268,7 @@ func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DevicesSetSchemaRequest) GetNamespace() string {
@@ -3144,7 +3293,7 @@ type DevicesSetSchemaResponse struct {
 
 func (x *DevicesSetSchemaResponse) Reset() {
 	*x = DevicesSetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3156,7 +3305,7 @@ func (x *DevicesSetSchemaResponse) String() string {
 func (*DevicesSetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3169,7 +3318,7 @@ func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
 }
 
 type DevicesCountResponse_Group struct {
@@ -3183,7 +3332,7 @@ type DevicesCountResponse_Group struct {
 
 func (x *DevicesCountResponse_Group) Reset() {
 	*x = DevicesCountResponse_Group{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3344,7 @@ func (x *DevicesCountResponse_Group) String() string {
 func (*DevicesCountResponse_Group) ProtoMessage() {}
 
 func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3357,7 @@ func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse_Group.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse_Group) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *DevicesCountResponse_Group) GetValues() []string {
@@ -3259,7 +3408,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"with_token\x18\x13 \x01(\bR\twithTokenB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"\x82\x02\n" +
+	"\v_if_version\"\xbe\x02\n" +
 	"\x14DeviceConnectionNote\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12!\n" +
@@ -3268,9 +3417,21 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"sinceAgoMs\x12\x1c\n" +
 	"\trejection\x18\x05 \x01(\tR\trejection\x12(\n" +
 	"\x10rejection_ago_ms\x18\x06 \x01(\x04R\x0erejectionAgoMs\x12%\n" +
-	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSinceB\f\n" +
+	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSince\x12:\n" +
+	"\x06events\x18\b \x03(\v2\".holdfast.v1.DeviceConnectionEventR\x06eventsB\f\n" +
 	"\n" +
-	"_connected\"\xbf\x02\n" +
+	"_connected\"\x85\x02\n" +
+	"\x15DeviceConnectionEvent\x12;\n" +
+	"\x04kind\x18\x01 \x01(\x0e2'.holdfast.v1.DeviceConnectionEvent.KindR\x04kind\x12\x15\n" +
+	"\x06ago_ms\x18\x02 \x01(\x04R\x05agoMs\x12!\n" +
+	"\funnoticed_ms\x18\x03 \x01(\x04R\vunnoticedMs\x12\x14\n" +
+	"\x05brief\x18\x04 \x01(\bR\x05brief\"_\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tKIND_CAME\x10\x01\x12\x10\n" +
+	"\fKIND_GOODBYE\x10\x02\x12\x0f\n" +
+	"\vKIND_CLOSED\x10\x03\x12\x0f\n" +
+	"\vKIND_SILENT\x10\x04\"\xbf\x02\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -3321,7 +3482,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x0eRESULT_CREATED\x10\x01\x12\x13\n" +
 	"\x0fRESULT_REPLACED\x10\x02\x12\x14\n" +
 	"\x10RESULT_UNCHANGED\x10\x03\x12\x0f\n" +
-	"\vRESULT_KEPT\x10\x04\"\xd8\x02\n" +
+	"\vRESULT_KEPT\x10\x04\"\xf2\x02\n" +
 	"\x11DevicesGetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12:\n" +
@@ -3330,7 +3491,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
 	"\n" +
 	"with_token\x18\x06 \x01(\bR\twithToken\x12\x14\n" +
-	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"k\n" +
+	"\x05fetch\x18\x0f \x01(\bR\x05fetch\x12\x18\n" +
+	"\aunasked\x18\x10 \x01(\bR\aunasked\"k\n" +
 	"\x05Level\x12\x15\n" +
 	"\x11LEVEL_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12LEVEL_LINEARIZABLE\x10\x01\x12\x11\n" +
@@ -3544,111 +3706,115 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_devices_proto_rawDescData
 }
 
-var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_holdfast_v1_devices_proto_goTypes = []any{
-	(DevicesImportResponse_Result)(0),  // 0: holdfast.v1.DevicesImportResponse.Result
-	(DevicesGetRequest_Level)(0),       // 1: holdfast.v1.DevicesGetRequest.Level
-	(DeviceDoubt_Kind)(0),              // 2: holdfast.v1.DeviceDoubt.Kind
-	(*DevicesUpdateRequest)(nil),       // 3: holdfast.v1.DevicesUpdateRequest
-	(*DeviceConnectionNote)(nil),       // 4: holdfast.v1.DeviceConnectionNote
-	(*DevicesUpdateResponse)(nil),      // 5: holdfast.v1.DevicesUpdateResponse
-	(*DeviceChanges)(nil),              // 6: holdfast.v1.DeviceChanges
-	(*DevicesHistoryRequest)(nil),      // 7: holdfast.v1.DevicesHistoryRequest
-	(*DevicesHistoryResponse)(nil),     // 8: holdfast.v1.DevicesHistoryResponse
-	(*DeviceFieldChange)(nil),          // 9: holdfast.v1.DeviceFieldChange
-	(*DevicesImportRequest)(nil),       // 10: holdfast.v1.DevicesImportRequest
-	(*DevicesImportResponse)(nil),      // 11: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),          // 12: holdfast.v1.DevicesGetRequest
-	(*DevicesGetResponse)(nil),         // 13: holdfast.v1.DevicesGetResponse
-	(*DeviceDocument)(nil),             // 14: holdfast.v1.DeviceDocument
-	(*DeviceConnection)(nil),           // 15: holdfast.v1.DeviceConnection
-	(*DeviceSection)(nil),              // 16: holdfast.v1.DeviceSection
-	(*DeviceField)(nil),                // 17: holdfast.v1.DeviceField
-	(*DeviceSelection)(nil),            // 18: holdfast.v1.DeviceSelection
-	(*DevicesListRequest)(nil),         // 19: holdfast.v1.DevicesListRequest
-	(*DevicesListResponse)(nil),        // 20: holdfast.v1.DevicesListResponse
-	(*DevicesFindRequest)(nil),         // 21: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 22: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 23: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 24: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 25: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 26: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 27: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 28: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 29: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 30: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 31: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 32: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 33: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 34: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 35: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 36: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 37: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 38: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 39: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 40: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 41: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 42: holdfast.v1.DevicesCountResponse.Group
+	(DeviceConnectionEvent_Kind)(0),    // 0: holdfast.v1.DeviceConnectionEvent.Kind
+	(DevicesImportResponse_Result)(0),  // 1: holdfast.v1.DevicesImportResponse.Result
+	(DevicesGetRequest_Level)(0),       // 2: holdfast.v1.DevicesGetRequest.Level
+	(DeviceDoubt_Kind)(0),              // 3: holdfast.v1.DeviceDoubt.Kind
+	(*DevicesUpdateRequest)(nil),       // 4: holdfast.v1.DevicesUpdateRequest
+	(*DeviceConnectionNote)(nil),       // 5: holdfast.v1.DeviceConnectionNote
+	(*DeviceConnectionEvent)(nil),      // 6: holdfast.v1.DeviceConnectionEvent
+	(*DevicesUpdateResponse)(nil),      // 7: holdfast.v1.DevicesUpdateResponse
+	(*DeviceChanges)(nil),              // 8: holdfast.v1.DeviceChanges
+	(*DevicesHistoryRequest)(nil),      // 9: holdfast.v1.DevicesHistoryRequest
+	(*DevicesHistoryResponse)(nil),     // 10: holdfast.v1.DevicesHistoryResponse
+	(*DeviceFieldChange)(nil),          // 11: holdfast.v1.DeviceFieldChange
+	(*DevicesImportRequest)(nil),       // 12: holdfast.v1.DevicesImportRequest
+	(*DevicesImportResponse)(nil),      // 13: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),          // 14: holdfast.v1.DevicesGetRequest
+	(*DevicesGetResponse)(nil),         // 15: holdfast.v1.DevicesGetResponse
+	(*DeviceDocument)(nil),             // 16: holdfast.v1.DeviceDocument
+	(*DeviceConnection)(nil),           // 17: holdfast.v1.DeviceConnection
+	(*DeviceSection)(nil),              // 18: holdfast.v1.DeviceSection
+	(*DeviceField)(nil),                // 19: holdfast.v1.DeviceField
+	(*DeviceSelection)(nil),            // 20: holdfast.v1.DeviceSelection
+	(*DevicesListRequest)(nil),         // 21: holdfast.v1.DevicesListRequest
+	(*DevicesListResponse)(nil),        // 22: holdfast.v1.DevicesListResponse
+	(*DevicesFindRequest)(nil),         // 23: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 24: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 25: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 26: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 27: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 28: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 29: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 30: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 31: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 32: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 33: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 34: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 35: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 36: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 37: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 38: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 39: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 40: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 41: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 42: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 43: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 44: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
-	4,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
-	6,  // 1: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
-	14, // 2: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
-	14, // 3: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
-	9,  // 4: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
-	14, // 5: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
-	0,  // 6: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
-	1,  // 7: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
-	14, // 8: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
-	16, // 9: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
-	16, // 10: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
-	16, // 11: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	39, // 12: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
-	15, // 13: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
-	17, // 14: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	40, // 15: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	41, // 16: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
-	14, // 17: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	18, // 18: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	14, // 19: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	23, // 20: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	2,  // 21: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	18, // 22: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	42, // 23: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	23, // 24: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	28, // 25: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	3,  // 26: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	12, // 27: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	7,  // 28: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	19, // 29: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	21, // 30: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	24, // 31: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	26, // 32: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	29, // 33: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	31, // 34: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	33, // 35: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	10, // 36: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	35, // 37: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	37, // 38: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	5,  // 39: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	13, // 40: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	8,  // 41: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	20, // 42: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	22, // 43: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	25, // 44: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	27, // 45: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	30, // 46: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	32, // 47: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	34, // 48: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	11, // 49: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	36, // 50: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	38, // 51: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	39, // [39:52] is the sub-list for method output_type
-	26, // [26:39] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	5,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
+	6,  // 1: holdfast.v1.DeviceConnectionNote.events:type_name -> holdfast.v1.DeviceConnectionEvent
+	0,  // 2: holdfast.v1.DeviceConnectionEvent.kind:type_name -> holdfast.v1.DeviceConnectionEvent.Kind
+	8,  // 3: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
+	16, // 4: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
+	16, // 5: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
+	11, // 6: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
+	16, // 7: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
+	1,  // 8: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
+	2,  // 9: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
+	16, // 10: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
+	18, // 11: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
+	18, // 12: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
+	18, // 13: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
+	41, // 14: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	17, // 15: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
+	19, // 16: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
+	42, // 17: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	43, // 18: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	16, // 19: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	20, // 20: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	16, // 21: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	25, // 22: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	3,  // 23: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	20, // 24: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	44, // 25: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	25, // 26: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	30, // 27: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	4,  // 28: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	14, // 29: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	9,  // 30: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	21, // 31: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	23, // 32: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	26, // 33: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	28, // 34: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	31, // 35: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	33, // 36: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	35, // 37: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	12, // 38: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	37, // 39: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	39, // 40: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	7,  // 41: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	15, // 42: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	10, // 43: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	22, // 44: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	24, // 45: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	27, // 46: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	29, // 47: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	32, // 48: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	34, // 49: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	36, // 50: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	13, // 51: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	38, // 52: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	40, // 53: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	41, // [41:54] is the sub-list for method output_type
+	28, // [28:41] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -3658,14 +3824,14 @@ func file_holdfast_v1_devices_proto_init() {
 	}
 	file_holdfast_v1_devices_proto_msgTypes[0].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
-	file_holdfast_v1_devices_proto_msgTypes[30].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[31].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   40,
+			NumEnums:      4,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

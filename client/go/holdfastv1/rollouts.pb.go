@@ -103,13 +103,14 @@ type RolloutPlan struct {
 	Growth *float64 `protobuf:"fixed64,6,opt,name=growth,proto3,oneof" json:"growth,omitempty"`
 	// Devices written per second, 0.001 to 1e6. Absent: 1000.
 	Rate *float64 `protobuf:"fixed64,7,opt,name=rate,proto3,oneof" json:"rate,omitempty"`
-	// A device succeeds when it has reported the values for so long. At most 30 days. Absent: 1 minute.
+	// A device is good when it has reported the values for so long, without a lost connection or a restart. At most
+	// 30 days. Absent: 1 minute.
 	SoakMs *uint64 `protobuf:"varint,8,opt,name=soak_ms,json=soakMs,proto3,oneof" json:"soak_ms,omitempty"`
-	// It fails if it does not report them so long after it has fetched them. 1 ms to 30 days. Absent: 5 minutes.
+	// It is bad if it does not report them so long after it has received them. 1 ms to 30 days. Absent: 5 minutes.
 	DeadlineMs *uint64 `protobuf:"varint,9,opt,name=deadline_ms,json=deadlineMs,proto3,oneof" json:"deadline_ms,omitempty"`
-	// Abort if more than this share of the devices fail, 0 to 100. Absent: 10.
+	// Abort if more than this share of the devices are bad, 0 to 100. Absent: 10.
 	MaxFailuresPercent *float64 `protobuf:"fixed64,10,opt,name=max_failures_percent,json=maxFailuresPercent,proto3,oneof" json:"max_failures_percent,omitempty"`
-	// To succeed, a device must also sync or report after the soak time, within the deadline.
+	// To be good, a device must also sync or report after the soak time, within the deadline.
 	HeardAgain bool `protobuf:"varint,11,opt,name=heard_again,json=heardAgain,proto3" json:"heard_again,omitempty"`
 	// The values are defaults: also for devices that match later, and not for fields that somebody has set. The
 	// selection may have only `prefix` and `labels`, and `desired` no null.
@@ -282,7 +283,9 @@ type Rollout struct {
 	// In ms since 1970.
 	CreatedMs uint64 `protobuf:"varint,11,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// What must happen before it goes on, for people. Empty: it has ended, or is planned.
-	WaitsFor      string `protobuf:"bytes,12,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	WaitsFor string `protobuf:"bytes,12,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// The devices of `counts` as good, bad, unknown, waiting (not written) and overridden. Empty up to release 0.4.0.
+	Verdicts      map[string]uint64 `protobuf:"bytes,13,rep,name=verdicts,proto3" json:"verdicts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -401,23 +404,32 @@ func (x *Rollout) GetWaitsFor() string {
 	return ""
 }
 
+func (x *Rollout) GetVerdicts() map[string]uint64 {
+	if x != nil {
+		return x.Verdicts
+	}
+	return nil
+}
+
 type RolloutDevice struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Device string                 `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
 	// waiting     it has not been written
-	// pending     it has not fetched the change
+	// pending     it has not received the change, or may only be asleep
 	// trying      it has fetched it, and neither succeeded nor failed yet
 	// succeeded, failed
 	// unchanged   it reported the values before
 	// overridden  its fields were set by hand, or by another rollout
 	// refused     the schema, a limit or a running rollout does not allow the write
-	// reverting   the change is taken back, and it has not reported its earlier values yet
+	// reverting   the change is taken back, and its deadline or soak time is running
 	// undone      it reports its earlier values again, or has never fetched the change
 	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// left        it no longer matches a standing rollout, which is about to take its values back
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// For people: why it has failed, was refused, is overridden or keeps a value.
-	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	// For people: why it is not good.
+	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	// As in Rollout.verdicts.
+	Verdict       string `protobuf:"bytes,4,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -469,6 +481,13 @@ func (x *RolloutDevice) GetOutcome() string {
 func (x *RolloutDevice) GetDetail() string {
 	if x != nil {
 		return x.Detail
+	}
+	return ""
+}
+
+func (x *RolloutDevice) GetVerdict() string {
+	if x != nil {
+		return x.Verdict
 	}
 	return ""
 }
@@ -917,7 +936,7 @@ type RolloutsSurveyRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// List the devices with these outcomes. Empty: only count.
+	// List the devices with these outcomes or verdicts. Empty: only count. Nodes up to 0.4.0 know only outcomes.
 	Outcomes []string `protobuf:"bytes,3,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// Of the listed devices of a page, 1..1000. 0: 1000.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -1013,7 +1032,9 @@ type RolloutsSurveyResponse struct {
 	// The cluster's time, in ms since 1970.
 	NowMs uint64 `protobuf:"varint,4,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	// For workers: the highest step that has written one of these devices. 0: none has.
-	Step          uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
+	Step uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
+	// For workers: how many of those that are `kept` are bad. The others are unknown.
+	KeptBad       uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1079,6 +1100,13 @@ func (x *RolloutsSurveyResponse) GetNowMs() uint64 {
 func (x *RolloutsSurveyResponse) GetStep() uint64 {
 	if x != nil {
 		return x.Step
+	}
+	return 0
+}
+
+func (x *RolloutsSurveyResponse) GetKeptBad() uint64 {
+	if x != nil {
+		return x.KeptBad
 	}
 	return 0
 }
@@ -1234,7 +1262,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\n" +
 	"\b_soak_msB\x0e\n" +
 	"\f_deadline_msB\x17\n" +
-	"\x15_max_failures_percent\"\xa4\x03\n" +
+	"\x15_max_failures_percent\"\xa1\x04\n" +
 	"\aRollout\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
@@ -1249,14 +1277,19 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	" \x03(\v2 .holdfast.v1.Rollout.CountsEntryR\x06counts\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\v \x01(\x04R\tcreatedMs\x12\x1b\n" +
-	"\twaits_for\x18\f \x01(\tR\bwaitsFor\x1a9\n" +
+	"\twaits_for\x18\f \x01(\tR\bwaitsFor\x12>\n" +
+	"\bverdicts\x18\r \x03(\v2\".holdfast.v1.Rollout.VerdictsEntryR\bverdicts\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"Y\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
+	"\rVerdictsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"s\n" +
 	"\rRolloutDevice\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
-	"\x06detail\x18\x03 \x01(\tR\x06detail\"\xae\x01\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
+	"\averdict\x18\x04 \x01(\tR\averdict\"\xae\x01\n" +
 	"\x14RolloutsStartRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
@@ -1298,13 +1331,14 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x05 \x01(\fR\x04page\x12\x1e\n" +
 	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01B\v\n" +
-	"\t_rank_max\"\x91\x02\n" +
+	"\t_rank_max\"\xac\x02\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x15\n" +
 	"\x06now_ms\x18\x04 \x01(\x04R\x05nowMs\x12\x12\n" +
-	"\x04step\x18\x05 \x01(\x04R\x04step\x1a9\n" +
+	"\x04step\x18\x05 \x01(\x04R\x04step\x12\x19\n" +
+	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"k\n" +
@@ -1341,7 +1375,7 @@ func file_holdfast_v1_rollouts_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_rollouts_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_holdfast_v1_rollouts_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_holdfast_v1_rollouts_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_holdfast_v1_rollouts_proto_goTypes = []any{
 	(RolloutsChangeRequest_Action)(0), // 0: holdfast.v1.RolloutsChangeRequest.Action
 	(*RolloutPlan)(nil),               // 1: holdfast.v1.RolloutPlan
@@ -1360,40 +1394,42 @@ var file_holdfast_v1_rollouts_proto_goTypes = []any{
 	(*RolloutsStepRequest)(nil),       // 14: holdfast.v1.RolloutsStepRequest
 	(*RolloutsStepResponse)(nil),      // 15: holdfast.v1.RolloutsStepResponse
 	nil,                               // 16: holdfast.v1.Rollout.CountsEntry
-	nil,                               // 17: holdfast.v1.RolloutsSurveyResponse.CountsEntry
-	nil,                               // 18: holdfast.v1.RolloutsStepResponse.CountsEntry
-	(*DeviceSelection)(nil),           // 19: holdfast.v1.DeviceSelection
+	nil,                               // 17: holdfast.v1.Rollout.VerdictsEntry
+	nil,                               // 18: holdfast.v1.RolloutsSurveyResponse.CountsEntry
+	nil,                               // 19: holdfast.v1.RolloutsStepResponse.CountsEntry
+	(*DeviceSelection)(nil),           // 20: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_rollouts_proto_depIdxs = []int32{
-	19, // 0: holdfast.v1.RolloutPlan.selection:type_name -> holdfast.v1.DeviceSelection
+	20, // 0: holdfast.v1.RolloutPlan.selection:type_name -> holdfast.v1.DeviceSelection
 	1,  // 1: holdfast.v1.Rollout.plan:type_name -> holdfast.v1.RolloutPlan
 	16, // 2: holdfast.v1.Rollout.counts:type_name -> holdfast.v1.Rollout.CountsEntry
-	1,  // 3: holdfast.v1.RolloutsStartRequest.plan:type_name -> holdfast.v1.RolloutPlan
-	2,  // 4: holdfast.v1.RolloutsStartResponse.rollout:type_name -> holdfast.v1.Rollout
-	2,  // 5: holdfast.v1.RolloutsGetResponse.rollout:type_name -> holdfast.v1.Rollout
-	2,  // 6: holdfast.v1.RolloutsListResponse.rollouts:type_name -> holdfast.v1.Rollout
-	0,  // 7: holdfast.v1.RolloutsChangeRequest.action:type_name -> holdfast.v1.RolloutsChangeRequest.Action
-	2,  // 8: holdfast.v1.RolloutsChangeResponse.rollout:type_name -> holdfast.v1.Rollout
-	3,  // 9: holdfast.v1.RolloutsSurveyResponse.devices:type_name -> holdfast.v1.RolloutDevice
-	17, // 10: holdfast.v1.RolloutsSurveyResponse.counts:type_name -> holdfast.v1.RolloutsSurveyResponse.CountsEntry
-	18, // 11: holdfast.v1.RolloutsStepResponse.counts:type_name -> holdfast.v1.RolloutsStepResponse.CountsEntry
-	4,  // 12: holdfast.v1.Rollouts.Start:input_type -> holdfast.v1.RolloutsStartRequest
-	6,  // 13: holdfast.v1.Rollouts.Get:input_type -> holdfast.v1.RolloutsGetRequest
-	8,  // 14: holdfast.v1.Rollouts.List:input_type -> holdfast.v1.RolloutsListRequest
-	10, // 15: holdfast.v1.Rollouts.Change:input_type -> holdfast.v1.RolloutsChangeRequest
-	12, // 16: holdfast.v1.Rollouts.Survey:input_type -> holdfast.v1.RolloutsSurveyRequest
-	14, // 17: holdfast.v1.Rollouts.Step:input_type -> holdfast.v1.RolloutsStepRequest
-	5,  // 18: holdfast.v1.Rollouts.Start:output_type -> holdfast.v1.RolloutsStartResponse
-	7,  // 19: holdfast.v1.Rollouts.Get:output_type -> holdfast.v1.RolloutsGetResponse
-	9,  // 20: holdfast.v1.Rollouts.List:output_type -> holdfast.v1.RolloutsListResponse
-	11, // 21: holdfast.v1.Rollouts.Change:output_type -> holdfast.v1.RolloutsChangeResponse
-	13, // 22: holdfast.v1.Rollouts.Survey:output_type -> holdfast.v1.RolloutsSurveyResponse
-	15, // 23: holdfast.v1.Rollouts.Step:output_type -> holdfast.v1.RolloutsStepResponse
-	18, // [18:24] is the sub-list for method output_type
-	12, // [12:18] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	17, // 3: holdfast.v1.Rollout.verdicts:type_name -> holdfast.v1.Rollout.VerdictsEntry
+	1,  // 4: holdfast.v1.RolloutsStartRequest.plan:type_name -> holdfast.v1.RolloutPlan
+	2,  // 5: holdfast.v1.RolloutsStartResponse.rollout:type_name -> holdfast.v1.Rollout
+	2,  // 6: holdfast.v1.RolloutsGetResponse.rollout:type_name -> holdfast.v1.Rollout
+	2,  // 7: holdfast.v1.RolloutsListResponse.rollouts:type_name -> holdfast.v1.Rollout
+	0,  // 8: holdfast.v1.RolloutsChangeRequest.action:type_name -> holdfast.v1.RolloutsChangeRequest.Action
+	2,  // 9: holdfast.v1.RolloutsChangeResponse.rollout:type_name -> holdfast.v1.Rollout
+	3,  // 10: holdfast.v1.RolloutsSurveyResponse.devices:type_name -> holdfast.v1.RolloutDevice
+	18, // 11: holdfast.v1.RolloutsSurveyResponse.counts:type_name -> holdfast.v1.RolloutsSurveyResponse.CountsEntry
+	19, // 12: holdfast.v1.RolloutsStepResponse.counts:type_name -> holdfast.v1.RolloutsStepResponse.CountsEntry
+	4,  // 13: holdfast.v1.Rollouts.Start:input_type -> holdfast.v1.RolloutsStartRequest
+	6,  // 14: holdfast.v1.Rollouts.Get:input_type -> holdfast.v1.RolloutsGetRequest
+	8,  // 15: holdfast.v1.Rollouts.List:input_type -> holdfast.v1.RolloutsListRequest
+	10, // 16: holdfast.v1.Rollouts.Change:input_type -> holdfast.v1.RolloutsChangeRequest
+	12, // 17: holdfast.v1.Rollouts.Survey:input_type -> holdfast.v1.RolloutsSurveyRequest
+	14, // 18: holdfast.v1.Rollouts.Step:input_type -> holdfast.v1.RolloutsStepRequest
+	5,  // 19: holdfast.v1.Rollouts.Start:output_type -> holdfast.v1.RolloutsStartResponse
+	7,  // 20: holdfast.v1.Rollouts.Get:output_type -> holdfast.v1.RolloutsGetResponse
+	9,  // 21: holdfast.v1.Rollouts.List:output_type -> holdfast.v1.RolloutsListResponse
+	11, // 22: holdfast.v1.Rollouts.Change:output_type -> holdfast.v1.RolloutsChangeResponse
+	13, // 23: holdfast.v1.Rollouts.Survey:output_type -> holdfast.v1.RolloutsSurveyResponse
+	15, // 24: holdfast.v1.Rollouts.Step:output_type -> holdfast.v1.RolloutsStepResponse
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_rollouts_proto_init() }
@@ -1414,7 +1450,7 @@ func file_holdfast_v1_rollouts_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_rollouts_proto_rawDesc), len(file_holdfast_v1_rollouts_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
 
@@ -33,7 +34,7 @@ class Action(StrEnum):
 
 
 class Outcome(StrEnum):
-    """The outcome of a device. rollouts.proto explains each."""
+    """Where a device stands, as nodes tell workers. rollouts.proto explains each. People see its verdict."""
 
     WAITING = "waiting"
     PENDING = "pending"
@@ -47,6 +48,28 @@ class Outcome(StrEnum):
     UNDONE = "undone"
     KEPT = "kept"
     LEFT = "left"
+
+
+GOOD, BAD, UNKNOWN = "good", "bad", "unknown"
+VERDICTS: Final = (GOOD, BAD, UNKNOWN, Outcome.WAITING.value, Outcome.OVERRIDDEN.value)
+"""The last two are for devices that are not judged."""
+_ALWAYS: Final[dict[str, str]] = {"waiting": "waiting", "overridden": "overridden", "refused": BAD}
+_OF_CHANGE: Final = _ALWAYS | {"succeeded": GOOD, "unchanged": GOOD, "failed": BAD, "undone": "waiting"}
+_OF_UNDO: Final = _ALWAYS | {"undone": GOOD}
+
+
+def verdict_of(outcome: str, state: str, *, is_bad: bool = False) -> str:
+    """state: of the rollout. is_bad: of a device that is KEPT."""
+    known = _OF_UNDO if state in ("undoing", "undone") else _OF_CHANGE
+    return BAD if is_bad else known.get(outcome, UNKNOWN)
+
+
+def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dict[str, int]:
+    """As Rollout.verdicts. kept_bad: as in RolloutsSurveyResponse."""
+    found, kept_bad = dict.fromkeys(VERDICTS, 0), min(kept_bad, counts.get(Outcome.KEPT, 0))
+    for outcome, count in counts.items():
+        found[verdict_of(outcome, state)] += count
+    return found | {BAD: found[BAD] + kept_bad, UNKNOWN: found[UNKNOWN] - kept_bad}
 
 
 def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused: bool) -> str:

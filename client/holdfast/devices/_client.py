@@ -233,7 +233,7 @@ class Devices:
             prefix: of their names.
             labels: that they have.
             where: one or more conditions such as "reported/firmware < 1.2".
-            differs: their delta is not empty.
+            differs: their delta is not empty, or they have an `unconfirmed` field.
             silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
             stamps: also fetch the revision and time of each field, as `get` does.
             on_doubt: hears at the end of the devices for which a condition has no clear answer. Default:

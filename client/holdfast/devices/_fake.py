@@ -24,7 +24,8 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 class FakeDevices:
     """`_client.Service` and `store.Store` over a `FakeBackend`."""
 
-    has_queues, has_connections, searches_at_shards = True, True, False
+    has_queues = has_connections = has_trials = True
+    searches_at_shards = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 

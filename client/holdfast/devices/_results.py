@@ -71,10 +71,12 @@ class Device(_Aged):
         version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
         age_ms: from a mirror: how old the document may be. 0: it is from the primary.
         unfetched: a rollout waits for the device to fetch its settings.
+        unconfirmed: JSON Pointers of fields that are not in sync after a rollout, though `delta` lacks them.
         connection: what an MQTT bridge knows of it. Not in a `get` with `fetch`, or by the device itself.
     """
 
     unfetched = False  # no field, as the age
+    unconfirmed = tuple[str, ...]()
     connection = Connection()
     name: str
     desired: Section
@@ -158,6 +160,8 @@ def device_of(message: Any, age_ms: int) -> Device:
     )._aged(age_ms, message.version)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
+    if message.unconfirmed:
+        object.__setattr__(device, "unconfirmed", tuple(message.unconfirmed))
     if given := {field.name: value for field, value in message.connection.ListFields()}:
         object.__setattr__(device, "connection", Connection(**given))
     return device

@@ -19,7 +19,7 @@ from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import BAD, GOOD, UNKNOWN, Outcome, verdict_of
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
@@ -164,13 +164,18 @@ class Rollouts:
     async def devices(
         self, name: str, outcomes: str | Iterable[str] = (), *, timeout_s: float | None = None
     ) -> AsyncIterator[RolloutDevice]:
-        """The devices that now have an outcome such as "failed"; without one, all. It scans the fleet."""
+        """The devices that now have a verdict such as "bad", or an outcome; else all. It scans the fleet."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
+        asked, state = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)], ""
+        if asked != wanted:  # nodes up to 0.4.0 know only outcomes
+            state = (await self.get(name, timeout_s=timeout_s)).state
+            asked += [each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT]
         while True:
-            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
+            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=asked, page=place)
             page = await self._call(request, timeout_s)
             for each in page.devices:
-                yield RolloutDevice(each.device, each.outcome, each.detail)
+                if each.outcome in wanted or (each.verdict or verdict_of(each.outcome, state)) in wanted:
+                    yield RolloutDevice(each.device, each.outcome, each.detail)
             if not (place := page.next):
                 return
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from holdfast._shared.rollouts import DELETED, ENDS, Outcome
+from holdfast._shared.rollouts import DELETED, ENDS, Outcome, verdicts_of
 from holdfast.v1 import rollouts_pb2 as pb
 
 
@@ -21,10 +21,11 @@ class Rollout:
         total: the devices that matched at its start.
         stage: the canary is stage 1.
         limit: how many devices may have the change in this stage.
-        counts: devices by outcome, such as `counts["failed"]`.
+        counts: the devices of `verdicts` in more detail, by the outcomes of rollouts.proto.
         desired: the patch. In a list, it is empty if it has more than 1 KiB.
         plan: its selection and its other settings, with the names of RolloutPlan in rollouts.proto.
         waits_for: what must happen before it continues. None: it has ended, or is planned.
+        verdicts: how many devices are good, bad, unknown, waiting and overridden.
     """
 
     namespace: str
@@ -40,6 +41,7 @@ class Rollout:
     plan: dict[str, Any]
     created_ms: int
     waits_for: str | None = None
+    verdicts: dict[str, int] = field(default_factory=dict)
 
     @property
     def is_settled(self) -> bool:
@@ -48,7 +50,7 @@ class Rollout:
 
 
 class RolloutDevice(NamedTuple):
-    """A device and its outcome. detail: why it has failed, was refused or is overridden."""
+    """A device and its outcome. detail: why it is not good."""
 
     device: str
     outcome: str
@@ -67,5 +69,5 @@ def rollout_of(found: pb.Rollout) -> Rollout:
     return Rollout(
         found.namespace, found.name, found.state, found.reason or None, found.problem or None, found.total,
         found.stage, found.limit, counts, json.loads(plan.desired or "{}"), settings, found.created_ms,
-        found.waits_for or None,
+        found.waits_for or None, verdicts_of(counts, found.state) | dict(found.verdicts),
     )  # fmt: skip

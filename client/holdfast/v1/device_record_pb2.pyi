@@ -125,6 +125,7 @@ class DeviceRecord(_message.Message):
         FALLBACKS_FIELD_NUMBER: _builtins.int
         RESTORED_FIELD_NUMBER: _builtins.int
         RESTORED_MS_FIELD_NUMBER: _builtins.int
+        TRIAL_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -148,6 +149,10 @@ class DeviceRecord(_message.Message):
         restored: _builtins.str
         """A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it."""
         restored_ms: _builtins.int
+        @_builtins.property
+        def trial(self) -> Global___DeviceRecord.Trial:
+            """Of the values, or after an undo of the restored ones. Absent: they were written below feature level 6."""
+
         def __init__(
             self,
             *,
@@ -165,10 +170,11 @@ class DeviceRecord(_message.Message):
             fallbacks: _builtins.str = ...,
             restored: _builtins.str = ...,
             restored_ms: _builtins.int = ...,
+            trial: Global___DeviceRecord.Trial | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "trial", b"trial"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
@@ -178,6 +184,60 @@ class DeviceRecord(_message.Message):
         def WhichOneof(self, oneof_group: _WhichOneofArgType__fetched_ms) -> _WhichOneofReturnType__fetched_ms | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
+
+    @_typing.final
+    class Trial(_message.Message):
+        """What an MQTT bridge has seen of a device since it was sent the values of a mark. See signs.py."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        SOAK_MS_FIELD_NUMBER: _builtins.int
+        UNASKED_FIELD_NUMBER: _builtins.int
+        RUN_FIELD_NUMBER: _builtins.int
+        RECEIVED_MS_FIELD_NUMBER: _builtins.int
+        FIRST_SIGN_MS_FIELD_NUMBER: _builtins.int
+        CALM_MS_FIELD_NUMBER: _builtins.int
+        AWAY_FIELD_NUMBER: _builtins.int
+        RESTARTS_FIELD_NUMBER: _builtins.int
+        GRAVE_FIELD_NUMBER: _builtins.int
+        SIGNS_FIELD_NUMBER: _builtins.int
+        soak_ms: _builtins.int
+        unasked: _builtins.bool
+        """The device has not asked for the values, and was not heard since."""
+        run: _builtins.int
+        """Of the bridge that has sent them, or has noted the last event."""
+        received_ms: _builtins.int
+        """The deadline counts from then, if that is later than the fetch."""
+        first_sign_ms: _builtins.int
+        calm_ms: _builtins.int
+        """The soak time counts from then, if that is later than the report."""
+        away: _builtins.bool
+        """It has lost its connection, and has not come back."""
+        restarts: _builtins.bool
+        """It has disconnected against its habit, so each return counts as a restart."""
+        grave: _builtins.bool
+        """Sleep does not explain a sign."""
+        signs: _builtins.int
+        """How many there were, up to 2."""
+        def __init__(
+            self,
+            *,
+            soak_ms: _builtins.int = ...,
+            unasked: _builtins.bool = ...,
+            run: _builtins.int = ...,
+            received_ms: _builtins.int = ...,
+            first_sign_ms: _builtins.int = ...,
+            calm_ms: _builtins.int = ...,
+            away: _builtins.bool = ...,
+            restarts: _builtins.bool = ...,
+            grave: _builtins.bool = ...,
+            signs: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["away", b"away", "calm_ms", b"calm_ms", "first_sign_ms", b"first_sign_ms", "grave", b"grave", "received_ms", b"received_ms", "restarts", b"restarts", "run", b"run", "signs", b"signs", "soak_ms", b"soak_ms", "unasked", b"unasked"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
     class Connection(_message.Message):
@@ -192,6 +252,7 @@ class DeviceRecord(_message.Message):
         REJECTION_FIELD_NUMBER: _builtins.int
         REJECTION_MS_FIELD_NUMBER: _builtins.int
         ACCEPTED_SINCE_FIELD_NUMBER: _builtins.int
+        WAS_BRIEF_FIELD_NUMBER: _builtins.int
         run: _builtins.int
         """That of the note, combined with the home. 0: the state was never known."""
         number: _builtins.int
@@ -200,6 +261,8 @@ class DeviceRecord(_message.Message):
         rejection: _builtins.str
         rejection_ms: _builtins.int
         accepted_since: _builtins.bool
+        was_brief: _builtins.bool
+        """DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to. Needs feature level 6."""
         def __init__(
             self,
             *,
@@ -210,12 +273,15 @@ class DeviceRecord(_message.Message):
             rejection: _builtins.str = ...,
             rejection_ms: _builtins.int = ...,
             accepted_since: _builtins.bool = ...,
+            was_brief: _builtins.bool | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_was_brief", b"_was_brief", "was_brief", b"was_brief"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_since", b"accepted_since", "connected", b"connected", "number", b"number", "rejection", b"rejection", "rejection_ms", b"rejection_ms", "run", b"run", "since_ms", b"since_ms"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_was_brief", b"_was_brief", "accepted_since", b"accepted_since", "connected", b"connected", "number", b"number", "rejection", b"rejection", "rejection_ms", b"rejection_ms", "run", b"run", "since_ms", b"since_ms", "was_brief", b"was_brief"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
+        _WhichOneofReturnType__was_brief: _TypeAlias = _typing.Literal["was_brief"]  # noqa: Y015
+        _WhichOneofArgType__was_brief: _TypeAlias = _typing.Literal["_was_brief", b"_was_brief"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__was_brief) -> _WhichOneofReturnType__was_brief | None: ...
 
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int

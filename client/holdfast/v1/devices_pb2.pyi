@@ -152,6 +152,7 @@ class DeviceConnectionNote(_message.Message):
     REJECTION_FIELD_NUMBER: _builtins.int
     REJECTION_AGO_MS_FIELD_NUMBER: _builtins.int
     ACCEPTED_SINCE_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
     run: _builtins.int
     """Drawn by the bridge at each start, and a number that rises with each of its notes."""
     number: _builtins.int
@@ -163,6 +164,10 @@ class DeviceConnectionNote(_message.Message):
     rejection_ago_ms: _builtins.int
     accepted_since: _builtins.bool
     """A later request was accepted."""
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceConnectionEvent]:
+        """For the verdicts of rollouts, oldest first. At most 8 count, and none below feature level 6."""
+
     def __init__(
         self,
         *,
@@ -173,16 +178,75 @@ class DeviceConnectionNote(_message.Message):
         rejection: _builtins.str = ...,
         rejection_ago_ms: _builtins.int = ...,
         accepted_since: _builtins.bool = ...,
+        events: _abc.Iterable[Global___DeviceConnectionEvent] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "connected", b"connected"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "accepted_since", b"accepted_since", "connected", b"connected", "number", b"number", "rejection", b"rejection", "rejection_ago_ms", b"rejection_ago_ms", "run", b"run", "since_ago_ms", b"since_ago_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "accepted_since", b"accepted_since", "connected", b"connected", "events", b"events", "number", b"number", "rejection", b"rejection", "rejection_ago_ms", b"rejection_ago_ms", "run", b"run", "since_ago_ms", b"since_ago_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__connected: _TypeAlias = _typing.Literal["connected"]  # noqa: Y015
     _WhichOneofArgType__connected: _TypeAlias = _typing.Literal["_connected", b"_connected"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__connected) -> _WhichOneofReturnType__connected | None: ...
 
 Global___DeviceConnectionNote: _TypeAlias = DeviceConnectionNote  # noqa: Y015
+
+@_typing.final
+class DeviceConnectionEvent(_message.Message):
+    """A connection of a device has begun or ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DeviceConnectionEvent._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        KIND_UNSPECIFIED: DeviceConnectionEvent._Kind.ValueType  # 0
+        KIND_CAME: DeviceConnectionEvent._Kind.ValueType  # 1
+        KIND_GOODBYE: DeviceConnectionEvent._Kind.ValueType  # 2
+        """The device has sent DISCONNECT."""
+        KIND_CLOSED: DeviceConnectionEvent._Kind.ValueType  # 3
+        """The connection was closed without that."""
+        KIND_SILENT: DeviceConnectionEvent._Kind.ValueType  # 4
+        """It has timed out, or the device has opened another in its place."""
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    KIND_UNSPECIFIED: DeviceConnectionEvent.Kind.ValueType  # 0
+    KIND_CAME: DeviceConnectionEvent.Kind.ValueType  # 1
+    KIND_GOODBYE: DeviceConnectionEvent.Kind.ValueType  # 2
+    """The device has sent DISCONNECT."""
+    KIND_CLOSED: DeviceConnectionEvent.Kind.ValueType  # 3
+    """The connection was closed without that."""
+    KIND_SILENT: DeviceConnectionEvent.Kind.ValueType  # 4
+    """It has timed out, or the device has opened another in its place."""
+
+    KIND_FIELD_NUMBER: _builtins.int
+    AGO_MS_FIELD_NUMBER: _builtins.int
+    UNNOTICED_MS_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
+    kind: Global___DeviceConnectionEvent.Kind.ValueType
+    ago_ms: _builtins.int
+    """When the broker noticed it."""
+    unnoticed_ms: _builtins.int
+    """The connection may have ended so much earlier."""
+    brief: _builtins.bool
+    """It is not known to have lasted 5 minutes."""
+    def __init__(
+        self,
+        *,
+        kind: Global___DeviceConnectionEvent.Kind.ValueType = ...,
+        ago_ms: _builtins.int = ...,
+        unnoticed_ms: _builtins.int = ...,
+        brief: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ago_ms", b"ago_ms", "brief", b"brief", "kind", b"kind", "unnoticed_ms", b"unnoticed_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceConnectionEvent: _TypeAlias = DeviceConnectionEvent  # noqa: Y015
 
 @_typing.final
 class DevicesUpdateResponse(_message.Message):
@@ -501,6 +565,7 @@ class DevicesGetRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
     FETCH_FIELD_NUMBER: _builtins.int
+    UNASKED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     level: Global___DevicesGetRequest.Level.ValueType
@@ -517,6 +582,8 @@ class DevicesGetRequest(_message.Message):
     """The caller passes the settings on to the device. For rollouts, the device has then fetched them, as after a Sync,
     a Watch of `desired`, or its own Get. Needs the rights of Sync.
     """
+    unasked: _builtins.bool
+    """With `fetch`: the device has not asked for them, so it may be asleep. Ignored below feature level 6."""
     def __init__(
         self,
         *,
@@ -527,10 +594,11 @@ class DevicesGetRequest(_message.Message):
         token: _builtins.bytes = ...,
         with_token: _builtins.bool = ...,
         fetch: _builtins.bool = ...,
+        unasked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device", b"device", "fetch", b"fetch", "level", b"level", "namespace", b"namespace", "token", b"token", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device", b"device", "fetch", b"fetch", "level", b"level", "namespace", b"namespace", "token", b"token", "unasked", b"unasked", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -639,8 +707,9 @@ class DeviceDocument(_message.Message):
 
     @_builtins.property
     def unconfirmed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """JSON Pointers of fields that a rollout or its undo has deleted, while the device may still run the value. No delta
-        shows them. Present with `fields`.
+        """JSON Pointers of fields that are not in sync, though no delta shows them: a rollout or its undo has deleted a value
+        that the device may still run, or the device went down after it had reported one. Nodes up to 0.4.0 give only the
+        former, and only with `fields`.
         """
 
     def __init__(
@@ -802,7 +871,7 @@ class DeviceSelection(_message.Message):
     prefix: _builtins.str
     """Of the device's name."""
     differs: _builtins.bool
-    """The delta is not empty."""
+    """The delta is not empty, or a field is `unconfirmed`."""
     silent_ms: _builtins.int
     """Not heard for at least so long, or never. A device may show 30 s late."""
     @_builtins.property
@@ -878,7 +947,7 @@ class DevicesListRequest(_message.Message):
     prefix: _builtins.str
     """Of the device's name."""
     differs: _builtins.bool
-    """The delta is not empty."""
+    """As in DeviceSelection."""
     silent_ms: _builtins.int
     """Not heard for at least so long, or never. A device may show 30 s late."""
     limit: _builtins.int

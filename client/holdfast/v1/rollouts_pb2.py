@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/rollouts.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x89\x03\n\x0bRolloutPlan\x12\x0f\n\x07\x64\x65sired\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x0f\n\x07\x64\x65vices\x18\x03 \x03(\t\x12\x18\n\x0e\x63\x61nary_percent\x18\x04 \x01(\x01H\x00\x12\x18\n\x0e\x63\x61nary_devices\x18\x05 \x01(\x04H\x00\x12\x13\n\x06growth\x18\x06 \x01(\x01H\x01\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x02\x88\x01\x01\x12\x14\n\x07soak_ms\x18\x08 \x01(\x04H\x03\x88\x01\x01\x12\x18\n\x0b\x64\x65\x61\x64line_ms\x18\t \x01(\x04H\x04\x88\x01\x01\x12!\n\x14max_failures_percent\x18\n \x01(\x01H\x05\x88\x01\x01\x12\x13\n\x0bheard_again\x18\x0b \x01(\x08\x12\x10\n\x08standing\x18\x0c \x01(\x08\x42\x08\n\x06\x63\x61naryB\t\n\x07_growthB\x07\n\x05_rateB\n\n\x08_soak_msB\x0e\n\x0c_deadline_msB\x17\n\x15_max_failures_percent\"\xb7\x02\n\x07Rollout\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05state\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\r\n\x05total\x18\x07 \x01(\x04\x12\r\n\x05stage\x18\x08 \x01(\r\x12\r\n\x05limit\x18\t \x01(\x04\x12\x30\n\x06\x63ounts\x18\n \x03(\x0b\x32 .holdfast.v1.Rollout.CountsEntry\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x11\n\twaits_for\x18\x0c \x01(\t\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"@\n\rRolloutDevice\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x03 \x01(\t\"\x84\x01\n\x14RolloutsStartRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\">\n\x15RolloutsStartResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"5\n\x12RolloutsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x13RolloutsGetResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"O\n\x13RolloutsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\r\n\x05limit\x18\x03 \x01(\r\">\n\x14RolloutsListResponse\x12&\n\x08rollouts\x18\x01 \x03(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x02\n\x15RolloutsChangeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x39\n\x06\x61\x63tion\x18\x03 \x01(\x0e\x32).holdfast.v1.RolloutsChangeRequest.Action\x12\x1a\n\rif_created_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\"h\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x41\x43TION_PAUSE\x10\x01\x12\x11\n\rACTION_RESUME\x10\x02\x12\x10\n\x0c\x41\x43TION_ABORT\x10\x03\x12\x0f\n\x0b\x41\x43TION_UNDO\x10\x04\x42\x10\n\x0e_if_created_ms\"?\n\x16RolloutsChangeResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x01\n\x15RolloutsSurveyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08outcomes\x18\x03 \x03(\t\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0c\n\x04page\x18\x05 \x01(\x0c\x12\x15\n\x08rank_max\x18\x06 \x01(\rH\x00\x88\x01\x01\x42\x0b\n\t_rank_max\"\xe1\x01\n\x16RolloutsSurveyResponse\x12+\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x12?\n\x06\x63ounts\x18\x02 \x03(\x0b\x32/.holdfast.v1.RolloutsSurveyResponse.CountsEntry\x12\x0c\n\x04next\x18\x03 \x01(\x0c\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x0c\n\x04step\x18\x05 \x01(\x04\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"P\n\x13RolloutsStepRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\x04\"\x93\x01\n\x14RolloutsStepResponse\x12\r\n\x05given\x18\x01 \x01(\r\x12=\n\x06\x63ounts\x18\x02 \x03(\x0b\x32-.holdfast.v1.RolloutsStepResponse.CountsEntry\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xe4\x03\n\x08Rollouts\x12N\n\x05Start\x12!.holdfast.v1.RolloutsStartRequest\x1a\".holdfast.v1.RolloutsStartResponse\x12H\n\x03Get\x12\x1f.holdfast.v1.RolloutsGetRequest\x1a .holdfast.v1.RolloutsGetResponse\x12K\n\x04List\x12 .holdfast.v1.RolloutsListRequest\x1a!.holdfast.v1.RolloutsListResponse\x12Q\n\x06\x43hange\x12\".holdfast.v1.RolloutsChangeRequest\x1a#.holdfast.v1.RolloutsChangeResponse\x12Q\n\x06Survey\x12\".holdfast.v1.RolloutsSurveyRequest\x1a#.holdfast.v1.RolloutsSurveyResponse\x12K\n\x04Step\x12 .holdfast.v1.RolloutsStepRequest\x1a!.holdfast.v1.RolloutsStepResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/rollouts.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x89\x03\n\x0bRolloutPlan\x12\x0f\n\x07\x64\x65sired\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x0f\n\x07\x64\x65vices\x18\x03 \x03(\t\x12\x18\n\x0e\x63\x61nary_percent\x18\x04 \x01(\x01H\x00\x12\x18\n\x0e\x63\x61nary_devices\x18\x05 \x01(\x04H\x00\x12\x13\n\x06growth\x18\x06 \x01(\x01H\x01\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x02\x88\x01\x01\x12\x14\n\x07soak_ms\x18\x08 \x01(\x04H\x03\x88\x01\x01\x12\x18\n\x0b\x64\x65\x61\x64line_ms\x18\t \x01(\x04H\x04\x88\x01\x01\x12!\n\x14max_failures_percent\x18\n \x01(\x01H\x05\x88\x01\x01\x12\x13\n\x0bheard_again\x18\x0b \x01(\x08\x12\x10\n\x08standing\x18\x0c \x01(\x08\x42\x08\n\x06\x63\x61naryB\t\n\x07_growthB\x07\n\x05_rateB\n\n\x08_soak_msB\x0e\n\x0c_deadline_msB\x17\n\x15_max_failures_percent\"\x9e\x03\n\x07Rollout\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05state\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\r\n\x05total\x18\x07 \x01(\x04\x12\r\n\x05stage\x18\x08 \x01(\r\x12\r\n\x05limit\x18\t \x01(\x04\x12\x30\n\x06\x63ounts\x18\n \x03(\x0b\x32 .holdfast.v1.Rollout.CountsEntry\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x11\n\twaits_for\x18\x0c \x01(\t\x12\x34\n\x08verdicts\x18\r \x03(\x0b\x32\".holdfast.v1.Rollout.VerdictsEntry\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rVerdictsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"Q\n\rRolloutDevice\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x03 \x01(\t\x12\x0f\n\x07verdict\x18\x04 \x01(\t\"\x84\x01\n\x14RolloutsStartRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\">\n\x15RolloutsStartResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"5\n\x12RolloutsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x13RolloutsGetResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"O\n\x13RolloutsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\r\n\x05limit\x18\x03 \x01(\r\">\n\x14RolloutsListResponse\x12&\n\x08rollouts\x18\x01 \x03(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x02\n\x15RolloutsChangeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x39\n\x06\x61\x63tion\x18\x03 \x01(\x0e\x32).holdfast.v1.RolloutsChangeRequest.Action\x12\x1a\n\rif_created_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\"h\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x41\x43TION_PAUSE\x10\x01\x12\x11\n\rACTION_RESUME\x10\x02\x12\x10\n\x0c\x41\x43TION_ABORT\x10\x03\x12\x0f\n\x0b\x41\x43TION_UNDO\x10\x04\x42\x10\n\x0e_if_created_ms\"?\n\x16RolloutsChangeResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x01\n\x15RolloutsSurveyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08outcomes\x18\x03 \x03(\t\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0c\n\x04page\x18\x05 \x01(\x0c\x12\x15\n\x08rank_max\x18\x06 \x01(\rH\x00\x88\x01\x01\x42\x0b\n\t_rank_max\"\xf3\x01\n\x16RolloutsSurveyResponse\x12+\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x12?\n\x06\x63ounts\x18\x02 \x03(\x0b\x32/.holdfast.v1.RolloutsSurveyResponse.CountsEntry\x12\x0c\n\x04next\x18\x03 \x01(\x0c\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x0c\n\x04step\x18\x05 \x01(\x04\x12\x10\n\x08kept_bad\x18\x06 \x01(\x04\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"P\n\x13RolloutsStepRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\x04\"\x93\x01\n\x14RolloutsStepResponse\x12\r\n\x05given\x18\x01 \x01(\r\x12=\n\x06\x63ounts\x18\x02 \x03(\x0b\x32-.holdfast.v1.RolloutsStepResponse.CountsEntry\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xe4\x03\n\x08Rollouts\x12N\n\x05Start\x12!.holdfast.v1.RolloutsStartRequest\x1a\".holdfast.v1.RolloutsStartResponse\x12H\n\x03Get\x12\x1f.holdfast.v1.RolloutsGetRequest\x1a .holdfast.v1.RolloutsGetResponse\x12K\n\x04List\x12 .holdfast.v1.RolloutsListRequest\x1a!.holdfast.v1.RolloutsListResponse\x12Q\n\x06\x43hange\x12\".holdfast.v1.RolloutsChangeRequest\x1a#.holdfast.v1.RolloutsChangeResponse\x12Q\n\x06Survey\x12\".holdfast.v1.RolloutsSurveyRequest\x1a#.holdfast.v1.RolloutsSurveyResponse\x12K\n\x04Step\x12 .holdfast.v1.RolloutsStepRequest\x1a!.holdfast.v1.RolloutsStepResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,6 +25,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_ROLLOUT_COUNTSENTRY']._loaded_options = None
   _globals['_ROLLOUT_COUNTSENTRY']._serialized_options = b'8\001'
+  _globals['_ROLLOUT_VERDICTSENTRY']._loaded_options = None
+  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_options = b'8\001'
   _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._loaded_options = None
   _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_options = b'8\001'
   _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._loaded_options = None
@@ -32,41 +34,43 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ROLLOUTPLAN']._serialized_start=71
   _globals['_ROLLOUTPLAN']._serialized_end=464
   _globals['_ROLLOUT']._serialized_start=467
-  _globals['_ROLLOUT']._serialized_end=778
-  _globals['_ROLLOUT_COUNTSENTRY']._serialized_start=733
-  _globals['_ROLLOUT_COUNTSENTRY']._serialized_end=778
-  _globals['_ROLLOUTDEVICE']._serialized_start=780
-  _globals['_ROLLOUTDEVICE']._serialized_end=844
-  _globals['_ROLLOUTSSTARTREQUEST']._serialized_start=847
-  _globals['_ROLLOUTSSTARTREQUEST']._serialized_end=979
-  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_start=981
-  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_end=1043
-  _globals['_ROLLOUTSGETREQUEST']._serialized_start=1045
-  _globals['_ROLLOUTSGETREQUEST']._serialized_end=1098
-  _globals['_ROLLOUTSGETRESPONSE']._serialized_start=1100
-  _globals['_ROLLOUTSGETRESPONSE']._serialized_end=1160
-  _globals['_ROLLOUTSLISTREQUEST']._serialized_start=1162
-  _globals['_ROLLOUTSLISTREQUEST']._serialized_end=1241
-  _globals['_ROLLOUTSLISTRESPONSE']._serialized_start=1243
-  _globals['_ROLLOUTSLISTRESPONSE']._serialized_end=1305
-  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_start=1308
-  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_end=1575
-  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_start=1453
-  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_end=1557
-  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_start=1577
-  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_end=1640
-  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_start=1643
-  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_end=1782
-  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_start=1785
-  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_end=2010
-  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_start=733
-  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_end=778
-  _globals['_ROLLOUTSSTEPREQUEST']._serialized_start=2012
-  _globals['_ROLLOUTSSTEPREQUEST']._serialized_end=2092
-  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_start=2095
-  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_end=2242
-  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_start=733
-  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_end=778
-  _globals['_ROLLOUTS']._serialized_start=2245
-  _globals['_ROLLOUTS']._serialized_end=2729
+  _globals['_ROLLOUT']._serialized_end=881
+  _globals['_ROLLOUT_COUNTSENTRY']._serialized_start=787
+  _globals['_ROLLOUT_COUNTSENTRY']._serialized_end=832
+  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_start=834
+  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_end=881
+  _globals['_ROLLOUTDEVICE']._serialized_start=883
+  _globals['_ROLLOUTDEVICE']._serialized_end=964
+  _globals['_ROLLOUTSSTARTREQUEST']._serialized_start=967
+  _globals['_ROLLOUTSSTARTREQUEST']._serialized_end=1099
+  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_start=1101
+  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_end=1163
+  _globals['_ROLLOUTSGETREQUEST']._serialized_start=1165
+  _globals['_ROLLOUTSGETREQUEST']._serialized_end=1218
+  _globals['_ROLLOUTSGETRESPONSE']._serialized_start=1220
+  _globals['_ROLLOUTSGETRESPONSE']._serialized_end=1280
+  _globals['_ROLLOUTSLISTREQUEST']._serialized_start=1282
+  _globals['_ROLLOUTSLISTREQUEST']._serialized_end=1361
+  _globals['_ROLLOUTSLISTRESPONSE']._serialized_start=1363
+  _globals['_ROLLOUTSLISTRESPONSE']._serialized_end=1425
+  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_start=1428
+  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_end=1695
+  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_start=1573
+  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_end=1677
+  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_start=1697
+  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_end=1760
+  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_start=1763
+  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_end=1902
+  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_start=1905
+  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_end=2148
+  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_start=787
+  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_end=832
+  _globals['_ROLLOUTSSTEPREQUEST']._serialized_start=2150
+  _globals['_ROLLOUTSSTEPREQUEST']._serialized_end=2230
+  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_start=2233
+  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_end=2380
+  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_start=787
+  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_end=832
+  _globals['_ROLLOUTS']._serialized_start=2383
+  _globals['_ROLLOUTS']._serialized_end=2867
 # @@protoc_insertion_point(module_scope)

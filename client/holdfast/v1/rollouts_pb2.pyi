@@ -49,13 +49,15 @@ class RolloutPlan(_message.Message):
     rate: _builtins.float
     """Devices written per second, 0.001 to 1e6. Absent: 1000."""
     soak_ms: _builtins.int
-    """A device succeeds when it has reported the values for so long. At most 30 days. Absent: 1 minute."""
+    """A device is good when it has reported the values for so long, without a lost connection or a restart. At most
+    30 days. Absent: 1 minute.
+    """
     deadline_ms: _builtins.int
-    """It fails if it does not report them so long after it has fetched them. 1 ms to 30 days. Absent: 5 minutes."""
+    """It is bad if it does not report them so long after it has received them. 1 ms to 30 days. Absent: 5 minutes."""
     max_failures_percent: _builtins.float
-    """Abort if more than this share of the devices fail, 0 to 100. Absent: 10."""
+    """Abort if more than this share of the devices are bad, 0 to 100. Absent: 10."""
     heard_again: _builtins.bool
-    """To succeed, a device must also sync or report after the soak time, within the deadline."""
+    """To be good, a device must also sync or report after the soak time, within the deadline."""
     standing: _builtins.bool
     """The values are defaults: also for devices that match later, and not for fields that somebody has set. The
     selection may have only `prefix` and `labels`, and `desired` no null.
@@ -139,6 +141,26 @@ class Rollout(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class VerdictsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     PLAN_FIELD_NUMBER: _builtins.int
@@ -151,6 +173,7 @@ class Rollout(_message.Message):
     COUNTS_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    VERDICTS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     state: _builtins.str
@@ -177,6 +200,10 @@ class Rollout(_message.Message):
         `deleted` counts those whose documents were deleted after they were given the change.
         """
 
+    @_builtins.property
+    def verdicts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The devices of `counts` as good, bad, unknown, waiting (not written) and overridden. Empty up to release 0.4.0."""
+
     def __init__(
         self,
         *,
@@ -192,10 +219,11 @@ class Rollout(_message.Message):
         counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         created_ms: _builtins.int = ...,
         waits_for: _builtins.str = ...,
+        verdicts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "stage", b"stage", "state", b"state", "total", b"total", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "stage", b"stage", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -208,32 +236,36 @@ class RolloutDevice(_message.Message):
     DEVICE_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     outcome: _builtins.str
     """waiting     it has not been written
-    pending     it has not fetched the change
+    pending     it has not received the change, or may only be asleep
     trying      it has fetched it, and neither succeeded nor failed yet
     succeeded, failed
     unchanged   it reported the values before
     overridden  its fields were set by hand, or by another rollout
     refused     the schema, a limit or a running rollout does not allow the write
-    reverting   the change is taken back, and it has not reported its earlier values yet
+    reverting   the change is taken back, and its deadline or soak time is running
     undone      it reports its earlier values again, or has never fetched the change
     kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
     left        it no longer matches a standing rollout, which is about to take its values back
     """
     detail: _builtins.str
-    """For people: why it has failed, was refused, is overridden or keeps a value."""
+    """For people: why it is not good."""
+    verdict: _builtins.str
+    """As in Rollout.verdicts."""
     def __init__(
         self,
         *,
         device: _builtins.str = ...,
         outcome: _builtins.str = ...,
         detail: _builtins.str = ...,
+        verdict: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "device", b"device", "outcome", b"outcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "device", b"device", "outcome", b"outcome", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -489,7 +521,7 @@ class RolloutsSurveyRequest(_message.Message):
     """
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """List the devices with these outcomes. Empty: only count."""
+        """List the devices with these outcomes or verdicts. Empty: only count. Nodes up to 0.4.0 know only outcomes."""
 
     def __init__(
         self,
@@ -542,12 +574,15 @@ class RolloutsSurveyResponse(_message.Message):
     NEXT_FIELD_NUMBER: _builtins.int
     NOW_MS_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
+    KEPT_BAD_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty: this is the last page. Later pages have higher bytes."""
     now_ms: _builtins.int
     """The cluster's time, in ms since 1970."""
     step: _builtins.int
     """For workers: the highest step that has written one of these devices. 0: none has."""
+    kept_bad: _builtins.int
+    """For workers: how many of those that are `kept` are bad. The others are unknown."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
@@ -562,10 +597,11 @@ class RolloutsSurveyResponse(_message.Message):
         next: _builtins.bytes = ...,
         now_ms: _builtins.int = ...,
         step: _builtins.int = ...,
+        kept_bad: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "next", b"next", "now_ms", b"now_ms", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -107,10 +107,12 @@ class Actions:
     # ---- the actions ----
 
     async def _get(self, address: Address, _request: Request) -> str:
-        await self._contacts.record(address.device)  # before the fetch, which it does not answer
+        await self._contacts.record(
+            address.thing, address.device
+        )  # before the fetch, which it does not answer
         document = await self._existing(address, fetch=True)
         if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:  # it was a copy
-            await self._contacts.record(address.device)
+            await self._contacts.record(address.thing, address.device)
         return shadows.snapshot(shadows.view_of_message(document), patches.loads(document.delta))
 
     async def _update(self, address: Address, request: Request) -> str:
@@ -190,7 +192,9 @@ class Actions:
         text, previous = patches.dumps(state["reported"]), shadows.view_of(document)
         was_unfetched = records.is_unfetched(document)
         has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
-        is_due = not is_doubted and records.hear(document, text)
+        is_due = not is_doubted and self._contacts.hear(
+            self._settings.thing_of(document.device), document, text
+        )
         stored = _result(state, document, previous)
         if has_changed:
             document.record.receipts.append(document.receipt(request.identity, text))

@@ -12,7 +12,7 @@ import asyncio
 from collections import OrderedDict
 from contextlib import suppress
 
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import marks, patches, signs
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
 from holdfast.errors import HoldfastError
@@ -26,7 +26,10 @@ def may_be_will(document: Document, report: Json) -> bool:
     """Whether a rollout listens, and the report names neither its fields nor one that an undo waits for."""
     asked, is_listening = [], False
     for mark in document.record.marks[:]:
-        if mark.withdrawn:
+        if mark.trial.away:
+            is_listening = True
+            asked += marks.sent_paths(mark)
+        elif mark.withdrawn:
             asked += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
         elif mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark)):
             is_listening = True
@@ -46,36 +49,50 @@ def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
 
 
 class Contacts:
-    """See the module docstring."""
+    """Records the signs of life of devices, and keeps the reports that may be none."""
 
     def __init__(self, store: Records, fetches: Fetches, tasks: asyncio.TaskGroup) -> None:
         self._records, self._fetches, self._tasks = store, fetches, tasks
         self._doubted: OrderedDict[str, tuple[str, int]] = OrderedDict()  # by thing: device and time
+
+    def hear(self, thing: str, document: Document, report: str = "", *, is_present: bool = True) -> bool:
+        """Records a sign of life. Returns whether that alone requires a write. is_present: it is of now."""
+        is_due = document.hear()
+        if document.record.marks:
+            is_due |= marks.note_contact(document, is_sync=False, reported=report)
+            if is_present and self._fetches.is_connected(thing) is not False:
+                is_due |= signs.note_return(document.record, document.now_ms)
+        return is_due
 
     def doubt(self, thing: str, document: Document) -> None:
         """For a report that was stored without a contact."""
         self._doubted[thing] = report = document.device, document.now_ms
         if len(self._doubted) > CLIENTS_KEPT:
             self._doubted.popitem(last=False)
-        if self._fetches.is_connected(thing):
+        if self._fetches.is_connected(thing) is not None:
             self._tasks.create_task(self._ask_log(thing, report))
 
     async def _ask_log(self, thing: str, report: tuple[str, int]) -> None:
         await asyncio.sleep(LOG_S)
-        if self._doubted.get(thing) is report and self._fetches.is_connected(thing):
+        if self._doubted.get(thing) is not report:
+            return
+        if self._fetches.is_lost(thing):
+            del self._doubted[thing]
+        elif self._fetches.is_connected(thing):
             await self.confirm(thing)
 
     async def confirm(self, thing: str) -> None:
         """The thing was alive after its last report."""
         if report := self._doubted.pop(thing, None):
-            await self.record(*report)
+            await self.record(thing, *report)
 
-    async def record(self, device: str, at_ms: int = 0) -> None:
+    async def record(self, thing: str, device: str, at_ms: int = 0) -> None:
         """at_ms: 0 for now. A contact that cannot be stored is left out."""
         with suppress(HoldfastError):
             while records.is_sealed(document := await self._records.read(device, at_ms=at_ms)):
                 age_ms = document.now_ms - document.record.created_ms
                 if age_ms < max((document.record.heard_ms, *(it.fetched_ms for it in document.record.marks))):
                     return  # it answers no later fetch
-                if not records.hear(document, "") or await self._records.write(document, document.encoded()):
+                is_due = self.hear(thing, document, is_present=not at_ms)
+                if not is_due or await self._records.write(document, document.encoded()):
                     return

@@ -15,7 +15,9 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from holdfast._shared import retry
+from holdfast._shared.documents.signs import BRIEF_MS
 from holdfast.errors import HoldfastError
+from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 from holdfast.v1.devices_pb2 import DeviceDocument
 
 from holdfast_worker.mqtt.presence import Presence
@@ -31,7 +33,7 @@ CLIENTS_KEPT: Final = 200_000
 OFFERS_AT_ONCE: Final = 64
 PAUSE_S: Final = 1.0
 
-_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c(\d), k\d+(?:, u'.*')?\)\.")
+_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c(\d), k(\d+)(?:, u'.*')?\)\.")
 _LEFT: Final = re.compile(
     r"Client (.+?)(?: \[\S+:\d+\])? (?:(?:been )?disconnected|closed its connection|has exceeded timeout).*"
     r"|Bad socket read/write on client (.+): .*"
@@ -40,15 +42,20 @@ _TIME: Final = re.compile(r"\A[\d:T-]+: ")
 
 
 class _Line(NamedTuple):
-    """The latest of the log about a thing."""
+    """The latest of the log about a thing. patience_s: of the broker with a silent connection."""
 
-    is_connected: bool
-    is_clean: bool
+    kind: Event.Kind.ValueType
     at: float
+    is_clean: bool = False
+    patience_s: int = 0
+
+    @property
+    def is_connected(self) -> bool:
+        return self.kind == Event.KIND_CAME
 
 
 class Fetches:
-    """See the module docstring."""
+    """What the broker's log says about each thing, and the changes that wait for it."""
 
     def __init__(self, settings: Settings, presence: Presence) -> None:
         self._settings, self._presence = settings, presence
@@ -57,21 +64,43 @@ class Fetches:
         self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # no device has got their last message
         self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
         self._has_work = asyncio.Event()
+        self._before_log = _Line(
+            Event.KIND_CAME, monotonic()
+        )  # stands for a connection that it has not named
 
     # ---- what it learns ----
 
     def read_log(self, payload: bytes) -> None:
         """Takes a line of the broker's log. A client's id counts as the name of its thing."""
         line = _TIME.sub("", payload[:4000].decode(errors="replace"))
-        if not (found := (came := _CAME.fullmatch(line)) or _LEFT.fullmatch(line)):
-            return
-        thing, is_clean = unquote(found[1] or found[2]), came is not None and came[2] == "1"
-        _keep(self._log, thing, _Line(bool(came), is_clean, monotonic()))
-        self._presence.note_connection(thing, is_connected=bool(came))
+        if came := _CAME.fullmatch(line):
+            self._note_coming(unquote(came[1]), is_clean=came[2] == "1", patience_s=int(came[3]) * 3 // 2)
+        elif (left := _LEFT.fullmatch(line)) and not line.endswith("not authorised."):
+            how, kind = line[left.end(1 if left[1] else 2) :], Event.KIND_CLOSED
+            if how.endswith(" disconnected."):
+                kind = Event.KIND_GOODBYE
+            elif "timeout" in how or "taken over" in how:
+                kind = Event.KIND_SILENT
+            self._note_leaving(unquote(left[1] or left[2]), kind, has_timed_out="timeout" in how)
+
+    def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
+        if self.is_connected(thing):
+            self._note_leaving(thing, Event.KIND_SILENT, has_timed_out=False)
+        _keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, patience_s))
+        self._presence.note_connection(thing, Event(kind=Event.KIND_CAME))
         if is_clean:
             asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
-        elif came:
+        else:
             self._greet(thing)
+
+    def _note_leaving(self, thing: str, kind: Event.Kind.ValueType, *, has_timed_out: bool) -> None:
+        before = self._log.get(thing, self._before_log)
+        silent_s = before.patience_s if kind == Event.KIND_SILENT else 0
+        event = Event(kind=kind, brief=1000 * (monotonic() - before.at - silent_s) < BRIEF_MS)
+        if has_timed_out and not event.brief:  # for a device that sleeps, no soak time would ever pass
+            event.unnoticed_ms = 1000 * silent_s
+        _keep(self._log, thing, _Line(kind, monotonic()))
+        self._presence.note_connection(thing, event)
 
     def note_arrival(self, thing: str) -> None:
         """Of a request. One that is too late for a last will shows that the log has missed a return."""
@@ -92,6 +121,10 @@ class Fetches:
     def is_connected(self, thing: str) -> bool | None:
         """None: the log has no entry."""
         return line.is_connected if (line := self._log.get(thing)) else None
+
+    def is_lost(self, thing: str) -> bool:
+        """Whether it has left in a way that makes the broker publish its last will."""
+        return thing in self._log and self._log[thing].kind in (Event.KIND_CLOSED, Event.KIND_SILENT)
 
     def must_wait(self, document: DeviceDocument) -> bool:
         """Whether it has a rollout's change for a device that is off. No abort could recall that message."""
@@ -122,6 +155,7 @@ class Fetches:
 
     def offer(self, device: str, *, is_greeting: bool = False) -> None:
         """is_greeting: the device may have no change to fetch."""
+        self._presence.follow(device)
         if not is_greeting or len(self._due) < CLIENTS_KEPT:
             self._due[device] = is_greeting and self._due.get(device, True)
             self._has_work.set()

@@ -270,13 +270,13 @@ class Notices:
     ) -> asyncio.Future[bool] | None:
         """Sends delta and document, if the device has a delta or a change to fetch. Raises HoldfastError.
 
-        was_asked: by a request of the device. is_greeting: only a change to fetch, or an undo, counts.
+        was_asked: by a request of the device. is_greeting: only what a rollout or an undo awaits counts.
         Returns the last message that it has published.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
             found = await call_devices(self._client, pb.DevicesGetRequest(device=device))
             document = found.document if found.document.unfetched else None
-            is_greeting = document is not None or not await self._is_undoing(found.document)
+            is_greeting = document is not None or not await self._is_awaited(found.document)
         if not is_greeting:
             document = await self._read(device, fetch=False)
         if is_offer := document is not None and document.unfetched:
@@ -293,19 +293,21 @@ class Notices:
             return self._send_change(previous, current)
         return self._send(None, current, differing, token) if differing or is_offer else None
 
-    async def _is_undoing(self, document: pb.DeviceDocument) -> bool:
-        """Whether its delta may be that of an undo, which a device that only subscribes would miss."""
+    async def _is_awaited(self, document: pb.DeviceDocument) -> bool:
+        """Whether a rollout or an undo may have sent its delta in vain. Some devices only subscribe."""
         if document.delta in ("", "{}"):
             return False
         found = await self._client.get(document.device)
         marks = Document(document.device, found.value or b"", found.revision, 0).record.marks
-        return any(mark.withdrawn and mark.restored for mark in marks)
+        return any(mark.restored or (mark.trial.unasked and not mark.answered) for mark in marks)
 
     async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
         """None: there is none, or a later one is sent in its place."""
         self._being_read[device] = this_read = object()
         try:
-            found = await call_devices(self._client, pb.DevicesGetRequest(device=device, fetch=fetch))
+            found = await call_devices(
+                self._client, pb.DevicesGetRequest(device=device, fetch=fetch, unasked=fetch)
+            )
         finally:
             if is_latest := self._being_read.get(device) is this_read:
                 del self._being_read[device]

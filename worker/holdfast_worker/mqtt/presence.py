@@ -1,7 +1,8 @@
 """Notes in the documents whether devices are connected, and why their last request was rejected.
 
 Invariants:
-- Only a change is written, and the writes of each device and of all have a limited rate.
+- Only a change is written, and the writes of each device and of all have a limited rate. Events are
+  sent beyond the rate of their device, but a node writes them only while a rollout judges it.
 - The notes about connections count only while this run renews BRIDGE_KEY. If it cannot write a device's
   departure in time, it begins a new run, which makes them all unknown.
 """
@@ -21,6 +22,7 @@ from typing import Final
 from holdfast import Level
 from holdfast._admin.clients import call_devices
 from holdfast._shared.documents.connections import REJECTION_CHARS_MAX, RUN
+from holdfast._shared.documents.methods import EVENTS_MAX
 from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
@@ -51,6 +53,7 @@ class _Device:
         may_show_connected: its document may show that in this run.
         rested_at: from then on it has its whole BURST again.
         shadows: the named ones that it has used.
+        events: those that are not sent yet, each with its time.
     """
 
     is_connected: bool | None = None
@@ -63,6 +66,7 @@ class _Device:
     is_queued: bool = False
     rested_at: float = 0.0
     shadows: tuple[str, ...] = ()
+    events: tuple[tuple[float, pb.DeviceConnectionEvent], ...] = ()
 
 
 class Presence:
@@ -74,23 +78,28 @@ class Presence:
         self._devices: dict[str, _Device] = {}
         self._queue: list[tuple[float, str]] = []  # a heap, by the earliest time of the write
         self._departures: dict[str, float] = {}  # of those that may show as connected; oldest first
+        self._eventful: dict[str, None] = {}  # those with events; oldest first
         self._id, self._numbers = secrets.randbits(64), count(1)
         self._has_log, self._has_key, self._logs = asyncio.Event(), False, 0
 
     # ---- the hot path ----
 
-    def note_connection(self, thing: str, *, is_connected: bool) -> None:
+    def note_connection(self, thing: str, event: pb.DeviceConnectionEvent) -> None:
         """From the broker's log."""
         self._has_log.set()
         if (device := self._find(thing)) is not None:
             now = monotonic()
             for name in (thing, *device.shadows):
-                self._set_state(name, is_connected, now)
+                self._set_state(name, event.kind == event.KIND_CAME, now)
+                if known := self._devices.get(name):
+                    # The first ones show what was unusual, and the last ones how it has ended.
+                    events = (*known.events, (now, event))
+                    known.events = events if len(events) <= EVENTS_MAX else events[:2] + events[4:]
+                    self._eventful[name] = None
 
     def note_request(self, device: str, rejection: str) -> None:
         """rejection: empty if it was accepted."""
-        if self._has_shadows and "/" in device:
-            self._follow_thing(device)
+        self.follow(device)
         if rejection:
             if (known := self._find(device)) is not None:
                 known.rejection, known.rejected_at = rejection[:REJECTION_CHARS_MAX], monotonic()
@@ -109,13 +118,15 @@ class Presence:
             self._devices[name] = _Device()
         return self._devices.get(name)
 
-    def _follow_thing(self, name: str) -> None:
-        thing = self._devices.get(thing_name := self._settings.thing_of(name))
-        if thing is None or thing.is_connected is None or thing_name == name:
+    def follow(self, name: str) -> None:
+        """Lets a named shadow share the connection of its thing."""
+        if not self._has_shadows or (thing_name := self._settings.thing_of(name)) == name:
             return
-        if name not in thing.shadows and len(thing.shadows) < SHADOWS_MAX:
+        thing = self._find(thing_name)
+        if thing is not None and name not in thing.shadows and len(thing.shadows) < SHADOWS_MAX:
             thing.shadows += (name,)
-            self._set_state(name, thing.is_connected, thing.since)
+            if thing.is_connected is not None:
+                self._set_state(name, thing.is_connected, thing.since)
 
     def _set_state(self, name: str, is_connected: bool, since: float) -> None:
         if (device := self._find(name)) is None or (device.is_connected is False and not is_connected):
@@ -152,10 +163,19 @@ class Presence:
             device = self._devices[name := heapq.heappop(self._queue)[1]]
             device.is_queued = False
             names[name] = None
+        for name in islice(self._eventful, BATCH - len(names)):
+            names[name] = None
+        for name in names:
+            self._eventful.pop(name, None)
         return [*names]
 
-    def _note_of(self, device: _Device) -> pb.DeviceConnectionNote:
+    def _note_of(self, device: _Device, *, has_turn: bool) -> pb.DeviceConnectionNote:
         now, note = monotonic(), pb.DeviceConnectionNote(run=self._id, number=next(self._numbers))
+        for at, event in device.events:
+            note.events.append(event)
+            note.events[-1].ago_ms = int(1000 * (now - at))
+        if not has_turn:
+            return note
         if device.is_connected is not None and (self._has_key or device.may_show_connected):
             note.connected, note.since_ago_ms = device.is_connected, int(1000 * (now - device.since))
             device.may_show_connected |= device.is_connected
@@ -169,16 +189,23 @@ class Presence:
         """False: the cluster has failed, and the device waits again."""
         if (device := self._devices.get(name)) is None:
             return True
-        note, version = self._note_of(device), 0
-        if not note.HasField("connected") and not note.rejection:
+        has_turn = not device.is_queued or name in self._departures
+        note, version = self._note_of(device, has_turn=has_turn), 0
+        has_state = note.HasField("connected") or bool(note.rejection)
+        if not has_state and not note.events:
             return True
+        events, device.events = device.events, ()
         try:
             request = pb.DevicesUpdateRequest(device=name, connection=note)
             version = (await call_devices(self._run.client, request, CALL_S)).version
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
+                device.events = events[: EVENTS_MAX - len(device.events)] + device.events
+                self._eventful[name] = None
                 self._enqueue(name, device)
                 return False
+        if not has_state:
+            return True
         device.has_document, device.rested_at = version > 0, max(monotonic(), device.rested_at) + EVERY_S
         if not note.connected or not version:
             device.may_show_connected = False
@@ -204,7 +231,7 @@ class Presence:
                 self._devices = {
                     name: each
                     for name, each in self._devices.items()
-                    if each.is_connected or each.is_queued or each.may_show_connected
+                    if each.is_connected or each.is_queued or each.may_show_connected or each.events
                 }
 
     async def _renew(self) -> None:

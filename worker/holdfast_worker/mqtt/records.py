@@ -57,11 +57,3 @@ def is_sealed(document: Document) -> bool:
 
 def is_unfetched(document: Document) -> bool:
     return bool(document.record.marks and marks.unfetched(document.record))
-
-
-def hear(document: Document, report: str) -> bool:
-    """Records a sign of life. Returns whether that alone requires a write."""
-    is_due = document.hear()
-    return (
-        bool(document.record.marks) and marks.note_contact(document, is_sync=False, reported=report)
-    ) or is_due

@@ -133,6 +133,7 @@ class Rollout:
         """Surveys all devices. Those with an outcome in `actions` get a step."""
         state, plan = self._state, self._plan
         counts, times_ms, place, busy_s = Counter[str](), list[int](), b"", 0.0
+        kept_bad = 0
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         while not times_ms or place:
             began = self._clock()
@@ -140,6 +141,7 @@ class Rollout:
             busy_s += self._clock() - began
             state.step = max(state.step, page.step)  # a restore may have set it back
             counts.update(page.counts)
+            kept_bad += page.kept_bad
             counts.subtract(each.outcome for each in page.devices)
             for action in dict.fromkeys(actions.values()):
                 if names := [
@@ -152,6 +154,7 @@ class Rollout:
         if not plan.standing:  # where a device is given the change each time that it joins
             counts[DELETED] = max(0, state.given - counts.total() + counts[Outcome.WAITING])
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
+        state.kept_bad = kept_bad
         spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
         rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
         self._count_at = self._clock() + max(REST_S_MIN, rest_s, rest_factor * busy_s)

@@ -39,13 +39,14 @@ class Settings(Struct):
 
 
 class State(Struct, kw_only=True):
-    """What the job saves. Nodes read the fields up to `counts`.
+    """What the job saves. Nodes read the fields up to `kept_bad`.
 
     Attributes:
         step: the number of the latest step, which does `action` to the devices in `batch`.
         batch: empty once the step is finished.
         ended: done, standing, aborted or undone; empty before. generation: of the job at that time.
         reason: why it aborts by itself. problem: why it can neither grow nor end.
+        kept_bad: as in RolloutsSurveyResponse.
         given: how many devices have ever got the change, without those in `batch`.
         search, page: how many searches of this stage are finished, and where the next one continues.
         has_searched_again: for devices that appeared after the searches had passed them.
@@ -65,6 +66,7 @@ class State(Struct, kw_only=True):
     stage: int = 1
     limit: int
     counts: dict[str, int]
+    kept_bad: int = 0
     given: int = 0
     search: int = 0
     page: bytes = b""
@@ -157,8 +159,7 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool
         state.problem = (
             f"only {tally.answered} of the {state.given} devices that were given the change have answered."
             f" It continues when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
-            " offline or were deleted, abort it and start a new one, which tries the devices that were"
-            " heard last"
+            " unknown, abort it and start a new one, which tries the devices that were heard last"
         )
     elif is_last:
         state.ended = "done"

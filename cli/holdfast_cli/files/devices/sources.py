@@ -16,7 +16,7 @@ from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 from holdfast_cli.files import json_rows, layout
 from holdfast_cli.files.devices.entries import MORE, Entry, Remark, shown
 from holdfast_cli.files.devices.formats import PAGE, Formats, no_name
-from holdfast_cli.files.devices.headers import TableOptions, matching
+from holdfast_cli.files.devices.headers import Column, TableOptions, matching
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
@@ -45,6 +45,7 @@ class Sources:
     Attributes:
         place: of what was read last, for messages.
         bytes_read: of all files.
+        guessed: as of `Spreadsheet`, for all tables.
     """
 
     def __init__(
@@ -56,6 +57,7 @@ class Sources:
         self._has_read_all = True
         self.place = ""
         self.bytes_read = 0
+        self.guessed: dict[str, Column] = {}
 
     def size(self) -> int | None:
         """The bytes of all files. None: there is a pipe or a folder among them."""
@@ -128,6 +130,7 @@ class Sources:
             self.place = f"{shown_file}: line {found[0]}"
             yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
         self._titles |= table.titles
+        self.guessed |= table.guessed
 
     def _of_json(
         self, lines: TextLines, block: Sequence[str], shadow_name: _ShadowName

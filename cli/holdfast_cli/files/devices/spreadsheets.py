@@ -25,6 +25,7 @@ class Spreadsheet:
 
     Attributes:
         titles: the column names of all its headers so far.
+        guessed: by the path of a field, the column in which a number or truth value may be meant as text.
     """
 
     def __init__(self, block: Sequence[str], options: TableOptions, remark: Remark) -> None:
@@ -44,10 +45,11 @@ class Spreadsheet:
         self._options, self._remark = options, remark
         self._decimal = {"point": ".", "comma": ",", None: ""}[options.decimal]
         self.titles: set[str] = set()
+        self.guessed: dict[str, Column] = {}
         self._columns: list[Column] = []
         self._sections: set[str] = set()  # that have a column
         self._types: dict[Column, set[type]] = {}
-        self._has_line_end = True
+        self._has_line_end, self._is_export = True, False
         self._lacks_last_row = False
 
     def entries(self, lines: Iterable[str]) -> Iterator[tuple[int, Entry] | BadRow]:
@@ -69,9 +71,9 @@ class Spreadsheet:
         self._check_end()
         for column, types in self._types.items():
             if str in types and types & {int, float}:
-                self._remark(
-                    f"the column {shown(column.title)} has numbers and text; {column.as_kind('text')} makes"
-                    " all text"
+                raise FileError(
+                    f"the column {shown(column.title)} has numbers and text: use {column.as_kind('text')} to"
+                    ' make all text. If it is to have both, write each text as ="TEXT"'
                 )
 
     def _check_end(self) -> None:
@@ -107,6 +109,7 @@ class Spreadsheet:
         except FileError as problem:
             raise FileError(f"line {line}: {problem}") from None
         self.titles.update(titles)
+        self._is_export = MORE in titles  # which quotes each text that looks like a number
         roles = {column.role for column in self._columns}
         self._sections, self._lacks_last_row = roles & {*SECTIONS}, MORE in roles
 
@@ -164,7 +167,10 @@ class Spreadsheet:
     def _take_field(self, entry: Entry, column: Column, cell: str) -> None:
         kind = "text" if column.role == "labels" and column.path else column.kind
         value = cells.value_of(cell, kind, self._decimal, has_commas=self._dialect.separator == ",")
-        self._types.setdefault(column, set()).add(type(value))
+        if kind == "auto" and not self._is_export and not cell.startswith(('"', '="')):
+            self._types.setdefault(column, set()).add(type(value))
+            if type(value) in (int, float, bool):
+                self.guessed[patches.where((column.role, *column.path))] = column
         if not column.path and type(value) is not dict:
             raise RowError(f"a whole section must be a JSON object, not {shown(value)}")
         if cell == "null" and column.role == "labels":

@@ -23,6 +23,7 @@ listener {port} {host}
 allow_anonymous true
 set_tcp_nodelay true
 max_queued_messages 100000
+queue_qos0_messages true
 max_inflight_messages 4000
 log_dest stderr
 log_dest topic

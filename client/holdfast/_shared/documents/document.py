@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.documents import flat, marks, patches
+from holdfast._shared.documents import confirmation, flat, marks, patches
 from holdfast._shared.documents.home import LOW_BITS, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
@@ -244,16 +244,11 @@ class Document:
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 
-    def _unconfirmed_deletions(self) -> list[patches.Path]:
-        """The fields that a rollout or its undo has deleted, and whose value the device may still run."""
-        paths = {*marks.unconfirmed(self.record), *marks.unreported(self.record)}
-        for mark in self.record.marks[:]:
-            removed = [each.path for each in marks.restored_of(mark) if each.value is None]
-            for at, stamp in self.section("reported").stamps().items() if removed else ():
-                if stamp.time_ms <= self._created_ms + mark.restored_ms:
-                    paths.update(path for path in removed if marks.overlap(path, at))
-        desired = self.values("desired") if paths else {}
-        return sorted(path for path in paths if patches.at(desired, path) is None)
+    def unconfirmed(self) -> list[patches.Path]:
+        try:
+            return confirmation.beyond_delta(self.record)
+        except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
+            raise self._foreign() from None
 
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
         found = pb.DeviceDocument(
@@ -273,7 +268,8 @@ class Document:
                 part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
         if with_fields and self.record.marks:
             found.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
-            found.unconfirmed.extend(map(patches.pointer, self._unconfirmed_deletions()))
+        if self.record.marks:
+            found.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
         return found
 
     # ---- points ----

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import confirmation, marks, patches
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.protocol.argument_types import invalid
@@ -39,7 +39,7 @@ class Edit:
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
     def apply(self, document: Document) -> pb.DeviceChanges:
-        changes, untried = pb.DeviceChanges(), marks.unreported(document.record)
+        changes, untried = pb.DeviceChanges(), confirmation.untried(document.record)
         for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
             patch, before, again = self._given[name], document.values(name), {}
             for path in self._replaced:
@@ -140,7 +140,7 @@ class Imported:
 
     def apply(self, document: Document) -> None:
         """Replaces the given sections. A time in the future counts as now."""
-        untried = marks.unreported(document.record)
+        untried = confirmation.untried(document.record)
         for name, values in self.values.items():
             times_ms = {
                 patches.path_of(field.path): min(field.time_ms, document.now_ms)

@@ -137,7 +137,7 @@ def take_over(
 ) -> None:
     """Records that these desired fields are set by hand, whether or not their values change.
 
-    untried: from `unreported`, before the change.
+    untried: from `confirmation.untried`, before the change.
     """
     for mark in document.record.marks[:]:
         fields = fields_of(mark)
@@ -213,47 +213,29 @@ def restore(values: Json, field: Field) -> None:
 # ---- the device's contacts ----
 
 
-def _values(section: DeviceRecord.Section) -> Json:
+def values_of(section: DeviceRecord.Section) -> Json:
     return dict(patches.loads(section.json or "{}"))
 
 
 def delta(record: DeviceRecord) -> Json:
     """As `patches.delta`, with the report of `trusted_report`."""
-    return patches.delta(_values(record.desired), trusted_report(record))
+    return patches.delta(values_of(record.desired), trusted_report(record))
 
 
-def unconfirmed(record: DeviceRecord) -> list[Path]:
+def doubted(record: DeviceRecord) -> list[Path]:
     return [path for mark in record.marks[:] for path in paths_of(mark, Holder.UNCONFIRMED)]
 
 
-def trusted_report(record: DeviceRecord, doubted: Collection[Path] = ()) -> Json:
-    """Without the unconfirmed fields, and these.
+def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
+    """Without the fields that a mark doubts, and these.
 
     The device may have applied a rollout's value without reporting it, and must then learn the next one, even
     if its old report agrees with that.
     """
-    reported = _values(record.reported)
-    for path in (*unconfirmed(record), *doubted):
+    reported = values_of(record.reported)
+    for path in (*doubted(record), *more):
         assign(reported, path, None)
     return reported
-
-
-def unreported(record: DeviceRecord) -> list[Path]:
-    """The fields of rollouts that the device has fetched, but does not report as desired.
-
-    Where `desired` has no value, as after a deletion, that means that it still reports the one from before.
-    """
-    fetched = [mark for mark in record.marks[:] if mark.HasField("fetched_ms")]
-    fields = [each for mark in fetched for each in fields_of(mark) if each.holder == Holder.ROLLOUT]
-    desired, reported = (_values(record.desired), _values(record.reported)) if fields else ({}, {})
-
-    def is_unreported(field: Field) -> bool:
-        wanted, actual = patches.at(desired, field.path), patches.at(reported, field.path)
-        if wanted is None:
-            return actual is not None and patches.agrees(field.predecessor, actual)
-        return not patches.agrees(wanted, actual)
-
-    return [each.path for each in fields if is_unreported(each)]
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
@@ -264,7 +246,7 @@ def unfetched(record: DeviceRecord) -> list[Mark]:
 
 def fetched_values(record: DeviceRecord) -> Json:
     """`desired` without the rollouts that wait for the device to fetch its settings."""
-    desired = _values(record.desired)
+    desired = values_of(record.desired)
     for mark in reversed(unfetched(record)):
         for field in fields_of(mark):
             if field.holder == Holder.ROLLOUT:
@@ -272,12 +254,46 @@ def fetched_values(record: DeviceRecord) -> Json:
     return desired
 
 
-def note_fetch(document: Marked) -> bool:
-    """Records that the device gets its settings. Returns whether that requires a write."""
-    waiting = unfetched(document.record)
+def sent_ms(mark: Mark) -> int:
+    """When the device fetched the values, or when they were taken back."""
+    return mark.restored_ms if mark.withdrawn else mark.fetched_ms
+
+
+def sent_paths(mark: Mark) -> list[Path]:
+    return [each.path for each in restored_of(mark)] if mark.withdrawn else paths_of(mark)
+
+
+def may_have_missed(mark: Mark) -> bool:
+    """Whether a bridge has sent the values unasked, and nothing shows that they have arrived."""
+    return mark.trial.unasked and not (mark.answered or mark.trial.grave or mark.withdrawn)
+
+
+def is_down(mark: Mark) -> bool:
+    """Whether the device was lost before it had passed, and sleep does not explain that."""
+    return mark.trial.away and mark.trial.grave
+
+
+def note_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
+    """Records that the device gets its settings. Returns whether that requires a write.
+
+    unasked_by: the run of a bridge that sends them unasked.
+    """
+    record, waiting = document.record, unfetched(document.record)
+    age_ms = document.now_ms - record.created_ms
+    has_received = unasked_by is None and _note_receipt(record, age_ms)
     for mark in waiting:
-        mark.fetched_ms = document.now_ms - document.record.created_ms
-    return bool(waiting)
+        mark.fetched_ms = age_ms
+        if unasked_by is not None and mark.HasField("trial"):
+            mark.trial.unasked, mark.trial.run = True, unasked_by
+    return bool(waiting) or has_received
+
+
+def _note_receipt(record: DeviceRecord, age_ms: int) -> bool:
+    """Starts the deadline of what the device may have missed. Returns whether there was any."""
+    missed = [mark.trial for mark in record.marks[:] if may_have_missed(mark)]
+    for trial in missed:
+        trial.unasked, trial.received_ms = False, max(trial.received_ms, age_ms)
+    return bool(missed)
 
 
 def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
@@ -285,11 +301,12 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
 
     reported: the patch of that report. is_current: the device reports that it has applied all of `desired`.
     """
-    record, must_write = document.record, False
+    record = document.record
     age_ms = document.now_ms - record.created_ms
+    must_write = _note_receipt(record, age_ms)
     for mark in record.marks[:]:
         if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # it spares most contacts the parsing
-            must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"))
+            must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
@@ -301,12 +318,12 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
     """Whether the device reports all fields of the rollout as desired. Deletions alone prove nothing."""
-    desired, reported = _values(record.desired), trusted_report(record)
+    desired, reported = values_of(record.desired), trusted_report(record)
     pairs = [(patches.at(desired, path), patches.at(reported, path)) for path in paths_of(mark)]
     return any(wanted is not None for wanted, _ in pairs) and all(patches.agrees(*pair) for pair in pairs)
 
 
-def _confirm(mark: Mark, report: Json | None) -> bool:
+def _confirm(mark: Mark, report: Json | None, age_ms: int) -> bool:
     """Drops the unconfirmed fields that a report names; None: all. Returns whether there were any."""
     named, before = [EVERYTHING] if report is None else patches.fields(report), fields_of(mark)
     after = [
@@ -315,4 +332,6 @@ def _confirm(mark: Mark, report: Json | None) -> bool:
         if each.holder != Holder.UNCONFIRMED or not any(overlap(each.path, path) for path in named)
     ]
     store_fields(mark, after)
+    if after != before and mark.HasField("trial"):
+        mark.trial.calm_ms = max(mark.trial.calm_ms, age_ms)
     return after != before

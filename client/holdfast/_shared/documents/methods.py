@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import connections, listing, marks, patches, schema
+from holdfast._shared.documents import connections, listing, marks, patches, schema, signs
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
 from holdfast._shared.documents.store import (
@@ -36,6 +36,7 @@ _BYTES_MAX: Final = {
     "since": 64,
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
+EVENTS_MAX: Final = 8
 _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 
 
@@ -58,16 +59,18 @@ def check_request(request: Any) -> None:
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
 
-async def _look(store: Store, device: str, *, is_fetch: bool) -> Document:
+async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False) -> Document:
     """Reads a document. It first stores what the answer will fix: the version of a copy, and a fetch.
 
     is_fetch: it is for the device itself. Its rollouts learn that before the device gets their values.
+    is_unasked: as `DevicesGetRequest.unasked`.
     """
+    run = await store.bridge_run() if is_unasked else None
     while True:
         document = await read_document(store, device)
         if store.age_ms:
             break
-        has_fetched = is_fetch and document.record.marks and marks.note_fetch(document)
+        has_fetched = is_fetch and document.record.marks and marks.note_fetch(document, unasked_by=run)
         if not has_fetched and not document.has_leapt:
             return document
         try:
@@ -199,9 +202,15 @@ async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb
         raise invalid("connection", "cannot be given together with a patch")
 
     async def edit(document: Document) -> bool:
-        return document.key_revision > 0 and connections.apply(
-            document.record, request.connection, document.now_ms, store.home.number
-        )
+        if not document.key_revision:
+            return False
+        record, note, home = document.record, request.connection, store.home.number
+        has_changed = connections.apply(record, note, document.now_ms, home)
+        for event in note.events[:EVENTS_MAX] if store.has_trials else ():
+            has_changed |= bool(event.kind) and signs.note_event(
+                record, event, document.now_ms, note.run ^ home
+            )
+        return has_changed
 
     document = await edited(store, request.device, edit)
     return pb.DevicesUpdateResponse(version=document.key_revision and document.version)
@@ -308,7 +317,7 @@ async def missed(
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
-    document = await _look(store, request.device, is_fetch=request.fetch)
+    document = await _look(store, request.device, is_fetch=request.fetch, is_unasked=request.unasked)
     if document.key_revision and not request.fetch:
         return pb.DevicesGetResponse(document=await shown(store, document, with_fields=True))
     return pb.DevicesGetResponse(

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import connections, marks, patches
+from holdfast._shared.documents import confirmation, connections, marks, patches
 from holdfast._shared.documents.conditions import Condition, Doubt, value_at
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
@@ -130,6 +130,6 @@ class Selection:
             elif not holds:
                 return False, []
             is_match &= holds
-        if self._differs and not marks.delta(record):
+        if self._differs and not (marks.delta(record) or confirmation.beyond_delta(record)):
             return False, []
         return is_match, doubts

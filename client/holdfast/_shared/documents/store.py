@@ -53,6 +53,10 @@ class Store(Protocol):
         """Whether all nodes know `DeviceRecord.connection`."""
 
     @property
+    def has_trials(self) -> bool:
+        """Whether all nodes know `DeviceRecord.Trial`."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 

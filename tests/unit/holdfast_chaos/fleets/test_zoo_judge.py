@@ -46,6 +46,9 @@ ABORTED_UNSEEN, KEPT = look("aborted", "failed", UNTOUCHED), look("undone", "kep
         ([], {"versions": {"a": (1, 2)}}, "version"),
         ([], {"refusals": {"a": "409"}}, "refused"),
         ([], {"failures": ["a worker has ended"]}, "run"),
+        ([], {"reason": "1 of 1 devices failed"}, "aborted"),
+        ([look("running", "succeeded", HAS_IT)], {"harm": "crashes"}, "succeeded"),
+        ([look("running", "succeeded", HAS_IT)], {"harm": "reboots", "faults": [(14, 30)]}, "succeeded"),
         ([UNDONE], {"purpose": "obedient"}, "progress"),
         ([DONE, KEPT], {"purpose": "obedient"}, "progress"),
     ],
@@ -64,10 +67,11 @@ def test_each_rule_can_fail(looks, facts, rule):
         ([FIRST, look("running", "trying", Truth(NEW, 49), stage=2)], {"harm": "hangs"}),
         ([FIRST, GROWN], {"harm": "hangs", "faults": [(40, 46)]}),
         ([ABORTED_UNSEEN, KEPT], {"is_away": True, "shows_log": False}),
+        ([DONE], {"harm": "crashes", "faults": [(10, 20)]}),
     ],
 )
 def test_what_the_product_cannot_avoid_passes(looks, facts):
-    """A missed deadline, a fetch just after a count, and a delta for a device that seemed connected."""
+    """A missed deadline, a fetch just after a count, a delta for a device that is off, an unseen crash."""
     assert rules(*looks, **facts) == set()
 
 

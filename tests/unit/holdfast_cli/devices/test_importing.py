@@ -82,15 +82,30 @@ def test_deleted_fields_are_counted_and_named_also_in_a_dry_run(console, option,
         assert show(console)["desired"] == expected
 
 
-def test_a_merge_names_a_text_that_becomes_a_number(console):
+@pytest.mark.parametrize("how", ["--merge", "--overwrite"])
+@pytest.mark.parametrize(("kind", "value"), [("text", "1234"), ("number", 1234)])
+def test_a_table_turns_no_stored_text_into_a_number_unasked(console, how, kind, value):
     """A table does not say that a network's name of digits is text."""
     table = "device,desired/wifi/ssid\np-1,1234\n"
 
-    said = load(console, table, "--merge", "--dry-run").stderr
-    load(console, table, "--merge", "--column", "desired/wifi/ssid", "desired/wifi/ssid:text")
+    refused = load(console, table, how)
 
-    assert "desired/wifi/ssid changes from text" in said
-    assert show(console)["desired"]["wifi"] == {"ssid": "1234"}
+    assert refused.exit_code == 3
+    assert f"desired/wifi/ssid:{kind}" in refused.output
+    assert show(console)["desired"] == DESIRED
+    load(console, table, how, "--column", "desired/wifi/ssid", f"desired/wifi/ssid:{kind}")
+    assert show(console)["desired"]["wifi"] == {"ssid": value}
+
+
+def test_a_column_with_numbers_and_text_is_refused_until_it_says_which(console):
+    """The firmware 2.1 is no number."""
+    table = "device,reported/fw\nq-1,2.1\nq-2,2.1.3\n"
+
+    refused = load(console, table)
+
+    assert (refused.exit_code, "reported/fw:text" in refused.output) == (3, True)
+    load(console, table.replace("2.1.3", '="2.1.3"'))
+    assert [show(console, name)["reported"]["fw"] for name in ("q-1", "q-2")] == [2.1, "2.1.3"]
 
 
 def test_the_schema_judges_the_merged_documents_before_the_first_write(console):

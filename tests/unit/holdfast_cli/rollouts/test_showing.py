@@ -22,8 +22,8 @@ PLAN = {
         ("running", {"waiting": 90, "pending": 10}, "waits for  10 devices to come online"),
         ("running", {"trying": 1}, "waits for  1 device to report it within 5min and keep it for 90s"),
         ("paused", {"waiting": 100}, "waits for  `holdfast rollout resume dim -n fleet`"),
-        ("done", {"succeeded": 97, "pending": 3}, "100 at its end: 3 pending, 97 succeeded"),
-        ("aborted", {"refused": 5}, "`holdfast rollout status dim -n fleet --devices refused`"),
+        ("done", {"succeeded": 97, "pending": 3}, "100 at its end: 97 good, 3 unknown"),
+        ("aborted", {"refused": 5}, "`holdfast rollout status dim -n fleet --devices bad`"),
         ("standing", {}, "selection  --where 'reported/fw<2'"),
     ],
 )

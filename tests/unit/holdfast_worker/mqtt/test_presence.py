@@ -11,8 +11,11 @@ from holdfast._shared.jobs.records import Job
 from holdfast.devices._fake import FakeDevices
 from holdfast.errors import InvalidError, Reason, error
 from holdfast.testing import FakeClient
+from holdfast.v1.devices_pb2 import DeviceConnectionEvent
 from holdfast_worker.mqtt import presence
 from holdfast_worker.run import Run
+
+CAME, LEFT = DeviceConnectionEvent(kind="KIND_CAME"), DeviceConnectionEvent(kind="KIND_GOODBYE", brief=True)
 
 
 class Bridge(presence.Presence):
@@ -30,7 +33,7 @@ class Bridge(presence.Presence):
 
     async def see(self, *names, is_connected=True):
         for name in names:
-            self.note_connection(name, is_connected=is_connected)
+            self.note_connection(name, CAME if is_connected else LEFT)
         await self.step()
 
     async def shown(self, name="lamp"):
@@ -162,7 +165,7 @@ async def test_a_crowd_takes_limited_memory_and_writes(bridge, monkeypatch, **_)
     """Devices beyond the limit are not followed."""
     monkeypatch.setattr(presence, "DEVICES_MAX", 80)
     for number in range(200):
-        bridge.note_connection(str(number), is_connected=True)
+        bridge.note_connection(str(number), CAME)
     assert [len(bridge._due()) for _ in range(3)] == [presence.BATCH, 80 - presence.BATCH, 0]
 
 

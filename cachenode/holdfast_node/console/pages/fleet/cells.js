@@ -35,7 +35,7 @@ export function commandFor(verb, name, namespace) {
 
 /** For a document without a delta. */
 export function Agreement({ found }) {
-  if (found.unconfirmed) return html`<${Badge} tone="warn">may run a deleted setting<//>`;
+  if (found.unconfirmed) return html`<${Badge} tone="warn">unconfirmed<//>`;
   return found.desired?.json === "{}" ? html`<${Badge}>no settings<//>` : html`<${Badge} tone="ok">in sync<//>`;
 }
 

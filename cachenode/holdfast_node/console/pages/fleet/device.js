@@ -87,8 +87,8 @@ function Summary({ found }) {
     }
     ${found.unconfirmed?.map(
       (pointer) => html`<${Notice} tone="warn">
-        A rollout or its undo has deleted <${Path} pointer=${pointer} />, and the device has not confirmed that.
-        If it gets only deltas, set a value.
+        The device has not confirmed <${Path} pointer=${pointer} />. It went down during a soak time, or may still run a
+        value that a rollout or its undo has deleted: then set one.
       <//>`,
     )}
     ${found.unfetched && html`<${Notice}>A rollout waits for this device to fetch its settings.<//>`}

@@ -80,7 +80,9 @@ export function Fields({ namespace, found, edit }) {
   const agreement = (row) =>
     row.differs
       ? html`<${Badge} tone="warn">differs<//> <span class="why muted small">${whyItDiffers(row, found.heardMs)}</span>`
-      : row.desired && html`<${Badge} tone="ok">in sync<//>`;
+      : found.unconfirmed?.includes(row.pointer)
+        ? html`<${Badge} tone="warn">unconfirmed<//>`
+        : row.desired && html`<${Badge} tone="ok">in sync<//>`;
   const button = ({ pointer, desired }) => {
     const verb = desired ? "Change" : "Set";
     return html`<div class="row-action">

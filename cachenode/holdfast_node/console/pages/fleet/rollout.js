@@ -37,12 +37,11 @@ import { Scanned, useScan } from "./scan.js";
 const ROLLOUT_MS = 1000;
 // An aborted rollout lists its failed devices by itself, for so long.
 const UNASKED_SURVEY_MS = 1000;
-const FAILURES = "failed refused";
 const SERIES = [
   { label: "Allowed", field: "allowed", tone: "neutral" },
-  { label: "Under way", field: "underWay", tone: "info" },
-  { label: "Succeeded", field: "succeeded", tone: "ok" },
-  { label: "Failed", field: "failed", tone: "bad" },
+  { label: "Unknown", field: "unknown", tone: "info" },
+  { label: "Good", field: "good", tone: "ok" },
+  { label: "Bad", field: "bad", tone: "bad" },
 ];
 const ACTIVE_STATES = ["running", "paused", "standing", "aborting", "undoing"];
 const UNDO_STATES = ["undoing", "undone"];
@@ -56,21 +55,7 @@ const STATE_TONES = {
   aborted: "bad",
 };
 // In the order of the bar.
-const OUTCOME_TONES = {
-  succeeded: "ok",
-  unchanged: "2",
-  failed: "bad",
-  refused: "7",
-  trying: "info",
-  reverting: "4",
-  pending: "warn",
-  overridden: "6",
-  undone: "5",
-  kept: "bad",
-  left: "8",
-  deleted: "3",
-  waiting: "neutral",
-};
+const VERDICT_TONES = { good: "ok", bad: "bad", unknown: "info", overridden: "6", waiting: "neutral" };
 const ACTIONS = [
   {
     name: "Pause",
@@ -97,12 +82,6 @@ const ACTIONS = [
   },
 ];
 
-const NOT_RESTORED = {
-  overridden: "were changed again, and stay so",
-  refused: "the schema refuses the earlier values",
-  deleted: "have no document to restore",
-};
-
 const keptOf = (rollout) => format.number(rollout.counts?.kept);
 
 /** "Done" or "undone" alone would hide the devices that still run a value. */
@@ -113,10 +92,11 @@ export function State({ rollout }) {
 }
 
 export function Outcomes({ rollout, legend }) {
-  const parts = Object.entries(OUTCOME_TONES)
-    .map(([label, tone]) => ({ label: format.capitalized(label), tone, value: format.number(rollout.counts?.[label]) }))
+  const figures = figuresOf(rollout);
+  const parts = Object.entries(VERDICT_TONES)
+    .map(([verdict, tone]) => ({ label: format.capitalized(verdict), tone, value: figures[verdict] }))
     .filter((part) => part.value > 0);
-  return html`<${Bar} label="Devices by outcome" parts=${parts} total=${figuresOf(rollout).all} legend=${legend} />`;
+  return html`<${Bar} label="Devices by verdict" parts=${parts} total=${figures.all} legend=${legend} />`;
 }
 
 function Steering({ rollout, onChanged }) {
@@ -146,7 +126,7 @@ function Steering({ rollout, onChanged }) {
   `;
 }
 
-export function figuresOf({ counts = {}, limit, total, plan, state }) {
+export function figuresOf({ counts = {}, verdicts = {}, limit, total, plan, state }) {
   const count = (...outcomes) => format.sum(outcomes, (outcome) => counts[outcome]);
   // `total` is that of the start. Devices come and go, so the outcomes are added up, as the command line does.
   const all = count(...Object.keys(counts));
@@ -157,39 +137,21 @@ export function figuresOf({ counts = {}, limit, total, plan, state }) {
     all,
     devices,
     allowed: isLastStage ? devices : format.number(limit),
-    underWay: count("pending", "trying"),
-    succeeded: count("succeeded"),
-    failed: count("failed", "refused"),
+    ...Object.fromEntries(Object.keys(VERDICT_TONES).map((verdict) => [verdict, format.number(verdicts[verdict])])),
   };
-}
-
-/** In place of the figures of the stages, which an undo sets to 0. */
-function UndoStats({ rollout }) {
-  const count = (outcome) => format.count(format.number(rollout.counts?.[outcome]));
-  return html`<${Stats}>
-    <${Stat} label="Undone" value=${count("undone")} hint="have their earlier values" />
-    <${Stat} label="Reverting" value=${count("reverting")} hint="have not reported them yet" />
-    <${Stat} label="Kept" value=${count("kept")} tone=${keptOf(rollout) > 0 && "bad"} hint="may still run the change" />
-    ${Object.entries(NOT_RESTORED)
-      .filter(([outcome]) => rollout.counts?.[outcome] > 0)
-      .map(
-        ([outcome, hint]) =>
-          html`<${Stat} label=${format.capitalized(outcome)} value=${count(outcome)} tone="warn" hint=${hint} />`,
-      )}
-  <//>`;
 }
 
 function Kept({ rollout }) {
   const kept = keptOf(rollout);
   const title = `${format.plural(kept, "device")} may still run a value that was taken back`;
   const when = ACTIVE_STATES.includes(rollout.state) ? "" : "They were counted when the rollout ended. ";
-  return html`<${Notice} tone="bad" title=${title}>${when}The outcome "kept" below names those that are left.<//>`;
+  return html`<${Notice} tone="bad" title=${title}>${when}Those that are left are bad or unknown below.<//>`;
 }
 
 /** The steps of the line "Allowed" are the stages. */
 function Spread({ query }) {
   const { rollout } = query.data;
-  const { devices, allowed, underWay, succeeded, failed } = figuresOf(rollout);
+  const { devices, allowed, good, bad, unknown } = figuresOf(rollout);
   const points = useHistory(query, (answer) => figuresOf(answer.rollout));
   // The chart stays when the rollout ends, to show how it did.
   const wasActive = useRef(false);
@@ -198,24 +160,20 @@ function Spread({ query }) {
   const waiting = rollout.waitsFor && html`It waits for <${Message} value=${rollout.waitsFor} />.`;
   const stage = `${rollout.stage === 1 ? "canary, " : ""}up to ${format.plural(allowed, "device")}`;
   const isUndo = UNDO_STATES.includes(rollout.state);
-  const stats = html`
+  const limit = !isUndo && `aborts above ${rollout.plan.maxFailuresPercent}%`;
+  return html`
+    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
     <${Stats}>
       ${
         rollout.state === "standing"
           ? html`<${Stat} label="Devices" value=${format.count(devices)} hint="in the group now" />`
-          : html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`
+          : !isUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`
       }
-      <${Stat} label="Succeeded" value=${format.count(succeeded)} hint="of ${format.plural(devices, "device")}" />
-      <${Stat} label=${isActive ? "Under way" : "Undecided"} value=${format.count(underWay)}
-        hint=${isActive ? "pending or trying" : "when it ended"} />
-      <${Stat} label=${rollout.counts?.refused > 0 ? "Failed or refused" : "Failed"} value=${format.count(failed)}
-        tone=${failed > 0 && "bad"} hint=${isActive ? `aborts above ${rollout.plan.maxFailuresPercent}%` : "when it ended"} />
+      <${Stat} label="Good" value=${format.count(good)} hint="of ${format.plural(devices, "device")}" />
+      <${Stat} label="Unknown" value=${format.count(unknown)} hint=${isActive ? "not judged yet" : "when it ended"} />
+      <${Stat} label="Bad" value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : "when it ended"} />
     <//>
-  `;
-  return html`
-    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
-    ${isUndo ? html`<${UndoStats} rollout=${rollout} />` : stats}
-    <${Card} title="Progress" description=${isActive ? waiting : "The outcomes when it ended."}>
+    <${Card} title="Progress" description=${isActive ? waiting : "The verdicts when it ended."}>
       <${Outcomes} rollout=${rollout} />
       ${wasActive.current && !isUndo && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
     <//>
@@ -241,7 +199,7 @@ function Plan({ rollout: { plan, total } }) {
     ["Canary", plan.canaryDevices ? format.plural(plan.canaryDevices, "device") : `${plan.canaryPercent}%`],
     ["Growth", `${plan.growth} times a stage`],
     ["Rate", `${plan.rate >= 1 ? format.count(plan.rate) : plan.rate} devices/s`],
-    ["Aborts above", `${plan.maxFailuresPercent}% failed`],
+    ["Aborts above", `${plan.maxFailuresPercent}% bad`],
     ["Deadline", format.duration(plan.deadlineMs)],
     ["Soak time", `${format.duration(plan.soakMs)}${plan.heardAgain ? ", then heard again" : ""}`],
   ];
@@ -251,19 +209,18 @@ function Plan({ rollout: { plan, total } }) {
   <//>`;
 }
 
-function Surveyed({ rollout: { namespace, name, state }, outcomes, patienceMs }) {
+function Surveyed({ rollout: { namespace, name, state }, verdict, patienceMs }) {
   const load = async (page, signal) => {
-    const answer = await call("Rollouts/Survey", { namespace, name, outcomes, page, limit: 50 }, { signal });
+    const answer = await call("Rollouts/Survey", { namespace, name, outcomes: [verdict], page, limit: 50 }, { signal });
     return { items: answer.devices ?? [], next: answer.next };
   };
-  const scan = useScan(load, [namespace, name, outcomes, state], { patienceMs });
+  const scan = useScan(load, [namespace, name, verdict, state], { patienceMs });
   const columns = [
     { title: "Device", cell: (row) => html`<${DeviceLink} namespace=${namespace} device=${row.device} />` },
-    scan.items.some((row) => row.outcome !== outcomes[0]) && { title: "Outcome", cell: (row) => row.outcome },
     { title: "Why", wide: true, cell: (row) => row.detail && html`<${Message} value=${row.detail} />` },
   ];
   return html`<${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "device")}
-    empty=${html`<${Empty} title="No device is ${outcomes.join(" or ")} now" />`}>
+    empty=${html`<${Empty} title="No device is ${verdict} now" />`}>
     <${Table} label="Devices" columns=${columns} rows=${scan.items} rowKey=${(row) => row.device} pageRows=${Infinity} />
   <//>`;
 }
@@ -271,21 +228,21 @@ function Surveyed({ rollout: { namespace, name, state }, outcomes, patienceMs })
 /** A survey examines the whole fleet. So it runs on request, and by itself only if devices need attention. */
 function Devices({ rollout }) {
   const [chosen, setChosen] = useState("");
-  const others = Object.keys(OUTCOME_TONES).filter((each) => each !== "failed" && each !== "refused");
   const options = [
-    { value: "", label: "Choose an outcome" },
-    ...[FAILURES, ...others].map((value) => ({ value, label: value.replace(" ", " or ") })),
+    { value: "", label: "Choose a verdict" },
+    ...Object.keys(VERDICT_TONES).map((value) => ({ value, label: value })),
   ];
   const hasFailures = rollout.reason && !UNDO_STATES.includes(rollout.state);
-  const shown = chosen || (hasFailures && FAILURES) || (keptOf(rollout) > 0 ? "kept" : "");
-  const select = html`<${Select} label="Outcome" hideLabel value=${shown} options=${options} onChange=${setChosen} />`;
+  const worst = hasFailures || figuresOf(rollout).bad > 0 ? "bad" : "unknown";
+  const shown = chosen || (hasFailures || keptOf(rollout) > 0 ? worst : "");
+  const select = html`<${Select} label="Verdict" hideLabel value=${shown} options=${options} onChange=${setChosen} />`;
   const remark = ACTIVE_STATES.includes(rollout.state) ? "" : " It may have changed since the rollout ended.";
-  return html`<${Card} title="Devices" description=${shown && `By their present outcome.${remark}`} actions=${select} flush>
+  return html`<${Card} title="Devices" description=${shown && `By their present verdict.${remark}`} actions=${select} flush>
     ${
       shown
-        ? html`<${Surveyed} rollout=${rollout} outcomes=${shown.split(" ")}
+        ? html`<${Surveyed} rollout=${rollout} verdict=${shown}
             patienceMs=${chosen ? undefined : UNASKED_SURVEY_MS} />`
-        : html`<p class="table-footer muted">Choose an outcome to see which devices have it, and why.</p>`
+        : html`<p class="table-footer muted">Choose a verdict to see which devices have it, and why.</p>`
     }
   <//>`;
 }

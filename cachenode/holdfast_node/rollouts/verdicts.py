@@ -1,0 +1,158 @@
+"""Judges one device, by one rule for a rollout and for its undo. docs/guide/rollouts.md states the rule."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from holdfast._shared.documents import marks, patches, signs
+from holdfast._shared.documents.confirmation import SHOWN_CHARS_MAX, Confirmations
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.marks import Holder, Mark
+from holdfast._shared.documents.patches import Path
+from holdfast._shared.rollouts import Outcome
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.rollouts import layers
+
+
+class Judgment(NamedTuple):
+    """As RolloutDevice. is_bad: of a device that is KEPT, which is otherwise unknown."""
+
+    outcome: Outcome
+    detail: str = ""
+    is_bad: bool = False
+
+
+class Judge:
+    """For a device that was given the change. Times count from the creation of its document."""
+
+    def __init__(
+        self, plan: pb.RolloutPlan, values: dict[Path, Any], document: Document, mark: Mark, run: int
+    ) -> None:
+        """values: of the plan. run: that of the MQTT bridge whose notes are valid; 0: none."""
+        self._plan, self._values, self._document, self._mark, self._run = plan, values, document, mark, run
+        self._record, self._confirmations = document.record, Confirmations(document.record)
+        self._now_ms = document.now_ms - document.record.created_ms
+        self._received_ms = max(marks.sent_ms(mark), mark.trial.received_ms)
+        self._is_due = self._now_ms >= self._received_ms + plan.deadline_ms
+
+    def judgment(self) -> Judgment:
+        mark = self._mark
+        if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
+            return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
+        if held := layers.held_paths(self._document, mark):
+            return self._of_change(held)
+        return self._of_undo() or _without_fields(mark)
+
+    def _of_change(self, held: list[Path]) -> Judgment:
+        mark, confirmations = self._mark, self._confirmations
+        if not (mark.unchanged or mark.HasField("fetched_ms")):
+            return Judgment(Outcome.PENDING, "it has not received the change")
+        objections = {path: confirmations.objection(path, self._values[path]) for path in held}
+        of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")
+        objection = of_value or next(filter(None, objections.values()), "")
+        if mark.unchanged and not objection:
+            return Judgment(Outcome.UNCHANGED)
+        if mark.unchanged:
+            return Judgment(Outcome.PENDING if of_value else Outcome.KEPT, objection)
+        if not mark.answered and (objection or confirmations.reported_ms(held) < mark.fetched_ms):
+            silence = "it has been silent since it fetched the change"
+            return self._unreceived() or self._by_rule(silence, self._plan.soak_ms)
+        found = self._by_rule(objection, self._plan.soak_ms)
+        if found.outcome is Outcome.FAILED and objection and not of_value and not marks.is_down(mark):
+            return Judgment(Outcome.KEPT, objection)  # no delta tells a device of a deletion
+        return found
+
+    def _of_undo(self) -> Judgment | None:
+        """None: the device runs no value that was taken back."""
+        mark, confirmations, objections = self._mark, self._confirmations, []
+        for path, value, _ in marks.restored_of(mark):
+            own, present = self._values.get(path), patches.at(confirmations.desired, path)
+            if present is not None and patches.is_identical(present, own):
+                return Judgment(Outcome.OVERRIDDEN, f"set again after the undo: {patches.where(path)}")
+            wanted = [each for each in (present, value) if each is not None] or [None]
+            objections.append(min(confirmations.objection(path, each, own) for each in wanted))
+        doubted = marks.doubted(self._record) if mark.restored_ms else []
+        for path in (*marks.paths_of(mark, Holder.HAND), *marks.paths_of(mark, Holder.LATER_ROLLOUT)):
+            present = patches.at(confirmations.desired, path)
+            is_set_again = patches.is_identical(present, self._values.get(path))
+            if not is_set_again and any(marks.overlap(path, each) for each in doubted):
+                objections.append(confirmations.objection(path, present))
+        if not objections:
+            return None
+        objection = next(filter(None, objections), "")
+        found = self._by_rule(objection, undo_soak_ms(self._plan))
+        if found.outcome is Outcome.SUCCEEDED:
+            return None
+        if found.outcome is Outcome.TRYING:
+            return Judgment(Outcome.REVERTING, found.detail)
+        noted = self._record.connection
+        is_connected = noted.connected and noted.run == self._run
+        has_received = self._record.heard_ms > mark.restored_ms or is_connected or not objection
+        return Judgment(Outcome.KEPT, found.detail, is_bad=found.outcome is Outcome.FAILED and has_received)
+
+    def _by_rule(self, objection: str, soak_ms: int) -> Judgment:
+        """SUCCEEDED is good and FAILED bad. PENDING is unknown, and so is TRYING, which time will decide."""
+        if objection:
+            return Judgment(Outcome.FAILED if self._is_due else Outcome.TRYING, objection)
+        soaked_ms = signs.soak_start(self._confirmations, self._mark) + soak_ms
+        if self._mark.trial.away or self._now_ms < soaked_ms:
+            return self._soaking()
+        if signs.is_unwatched(self._mark, self._run):
+            detail = "it has restarted repeatedly, and the bridge cannot tell whether that has ended"
+            return self._in_doubt(self._mark.trial.calm_ms, detail)
+        if not self._plan.heard_again or self._mark.withdrawn or self._record.heard_ms > soaked_ms:
+            return Judgment(Outcome.SUCCEEDED)
+        is_due = self._now_ms >= soaked_ms + self._plan.deadline_ms
+        detail = "it has reported the change, but was not heard after the soak time"
+        return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
+
+    def _soaking(self) -> Judgment:
+        """After the first sign against it, a device has the deadline to come back for good."""
+        trial = self._mark.trial
+        if not (trial.away or trial.signs):
+            return Judgment(Outcome.TRYING, "its soak time is running")
+        what = "has lost its connection" if trial.away else "has restarted or connected again"
+        detail, due_ms = f"it {what} during the soak time", trial.first_sign_ms + self._plan.deadline_ms
+        if self._now_ms < due_ms or not (trial.away or trial.calm_ms > due_ms):
+            return Judgment(Outcome.TRYING, detail)
+        if trial.grave:
+            return Judgment(Outcome.FAILED, detail)
+        advice = "If it only sleeps, use --soak 0s with --heard-again"
+        return self._in_doubt(trial.first_sign_ms, f"{detail}. {advice}")
+
+    def _unreceived(self) -> Judgment | None:
+        """If the bridge may have sent the values to a device that was asleep."""
+        trial, noted = self._mark.trial, self._record.connection
+        if not marks.may_have_missed(self._mark):
+            return None
+        if trial.away:
+            return Judgment(Outcome.PENDING, "it seems to sleep, and may not have received the change")
+        was_off = not noted.connected and noted.run not in (0, trial.run)
+        was_new = noted.since_ms > self._record.created_ms + self._received_ms - signs.BRIEF_MS
+        if was_off or (was_new and (not self._run or self._run != trial.run)):
+            detail = "the bridge has restarted, and cannot tell whether it has received the change"
+            return self._in_doubt(self._received_ms, detail)
+        return None
+
+    def _in_doubt(self, since_ms: int, detail: str) -> Judgment:
+        """A device that may sleep or may have crashed is never bad, but holds up its stage for a while."""
+        patience_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else signs.BRIEF_MS)
+        return Judgment(Outcome.TRYING if self._now_ms < since_ms + patience_ms else Outcome.PENDING, detail)
+
+
+def undo_soak_ms(plan: pb.RolloutPlan) -> int:
+    """The earlier values have run before, so nobody should wait for them for days."""
+    return min(plan.soak_ms, plan.deadline_ms)
+
+
+def _without_fields(mark: Mark) -> Judgment:
+    """For a device on which the rollout holds no field."""
+    fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
+    if not fields:
+        return Judgment(Outcome.UNDONE)
+    by = {Holder.HAND: "by hand", Holder.DEVICE: "by the device"}.get(
+        Holder(fields[0].holder), "by a later rollout"
+    )
+    paths = ", ".join(patches.where(each.path) for each in fields)
+    return Judgment(Outcome.OVERRIDDEN, f"set {by}: {paths[:SHOWN_CHARS_MAX]}")

@@ -1,0 +1,101 @@
+"""Whether a device has confirmed a field. Verdicts, later writes and searches all ask here.
+
+A field is *confirmed* if the device's report agrees with its value, and no mark doubts that report. A deleted
+field is confirmed if the report lacks it, or has got another value since. See docs/design/rollouts.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents.marks import Holder, Mark
+from holdfast._shared.documents.patches import Path
+from holdfast._shared.documents.section import Section
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+SHOWN_CHARS_MAX: Final = 200
+
+
+class Confirmations:
+    """Of one document, as it is now. Times count from its creation."""
+
+    def __init__(self, record: DeviceRecord) -> None:
+        self._record, self._doubts = record, marks.doubted(record)
+        self.desired, self._reported = marks.values_of(record.desired), marks.values_of(record.reported)
+
+    def objection(self, path: Path, wanted: Any, deleted: Any = None) -> str:
+        """Why the field is not confirmed; empty: it is.
+
+        wanted: None for a deletion. deleted: the value that an undo has deleted, which no mark keeps.
+        """
+        actual, name = patches.at(self._reported, path), patches.where(path)
+        if any(marks.overlap(path, each) for each in self._doubts):
+            return f"it has not confirmed {name} since the last change"
+        if wanted is None:
+            is_confirmed = actual is None or not self._is_left_over(path, actual, deleted)
+        else:
+            is_confirmed = patches.agrees(wanted, actual)
+        if is_confirmed:
+            return ""
+        said = "nothing" if actual is None else patches.printable(patches.dumps(actual)[:SHOWN_CHARS_MAX])
+        return f"it reports {said} for {name}" + (
+            ", which was deleted: set a value" if wanted is None else ""
+        )
+
+    def _is_left_over(self, path: Path, actual: Any, deleted: Any) -> bool:
+        """Whether the report has the deleted value, or is older than the deletion."""
+        deletions: list[tuple[int, Any]] = []
+        for mark in self._record.marks[:]:
+            if any(each.path == path and each.value is None for each in marks.restored_of(mark)):
+                deletions.append((mark.restored_ms, deleted))
+            fields = marks.fields_of(mark) if mark.HasField("fetched_ms") else []
+            earlier = [each.predecessor for each in fields if each.path == path and each.depth == len(path)]
+            deletions += [(mark.fetched_ms, value) for value in earlier if value is not None]
+        if not deletions:
+            return False
+        at_ms, value = max(reversed(deletions), key=lambda each: each[0])
+        return self.reported_ms([path]) <= at_ms or (value is not None and patches.agrees(value, actual))
+
+    def reported_ms(self, paths: Iterable[Path]) -> int:
+        """When the report of these fields last changed. 0: it has none of them."""
+        stamps = Section("reported", self._record.reported, 0).stamps()
+        found = (it.time_ms for path in paths for at, it in stamps.items() if at[: len(path)] == path)
+        return max(found, default=0)
+
+    def unconfirmed(self, mark: Mark) -> list[Path]:
+        """Those of the fields that this rollout or its undo has sent."""
+        sent = {each.path: each.value for each in marks.restored_of(mark)}
+        for field in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
+            if field.holder == Holder.ROLLOUT:
+                # `desired` also lacks a value that the device has acknowledged by clearing it.
+                actual = patches.at(self._reported, field.path)
+                sent[field.path] = None if patches.agrees(field.predecessor, actual) else actual
+        found = []
+        for path, value in sent.items():
+            present = patches.at(self.desired, path)
+            if self.objection(path, value if present is None else present):
+                found.append(path)
+        return found
+
+
+def untried(record: DeviceRecord) -> list[Path]:
+    """The fields of rollouts that the device has fetched, and not confirmed."""
+    fetched = [mark for mark in record.marks[:] if mark.HasField("fetched_ms")]
+    if not fetched:
+        return []
+    confirmations = Confirmations(record)
+    return [path for mark in fetched for path in confirmations.unconfirmed(mark)]
+
+
+def beyond_delta(record: DeviceRecord) -> list[Path]:
+    """As `DeviceDocument.unconfirmed`: the fields that are not in sync, though no delta shows it."""
+    if not record.marks:
+        return []
+    confirmations, paths = Confirmations(record), set(marks.doubted(record))
+    paths.update(path for mark in record.marks[:] for path in confirmations.unconfirmed(mark))
+    found = {path for path in paths if patches.at(confirmations.desired, path) is None}
+    for mark in filter(marks.is_down, record.marks[:]):
+        found.update(path for path in marks.sent_paths(mark) if path not in paths)
+    return sorted(found)

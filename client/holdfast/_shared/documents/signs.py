@@ -1,0 +1,81 @@
+"""Notes in the marks of a document what speaks against its device: lost connections and restarts.
+
+Invariants:
+- Only what happens between the sending of the values and the end of their soak time is noted.
+- A device that may only have gone to sleep never gets a *grave* sign, and only a grave one makes it bad.
+
+See docs/design/rollouts.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast._shared.documents import marks
+from holdfast._shared.documents.confirmation import Confirmations
+from holdfast._shared.documents.marks import Mark
+from holdfast.v1.device_record_pb2 import DeviceRecord
+from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
+
+BRIEF_MS: Final = 300_000
+"""A device that keeps its connection for less may be one that sleeps."""
+LOOP_SIGNS: Final = 2
+
+
+def soak_start(confirmations: Confirmations, mark: Mark) -> int:
+    return max(marks.sent_ms(mark), confirmations.reported_ms(marks.sent_paths(mark)), mark.trial.calm_ms)
+
+
+def is_unwatched(mark: Mark, run: int) -> bool:
+    """Whether the device may be in a loop of restarts, and the bridge that has seen them is gone."""
+    return mark.trial.signs >= LOOP_SIGNS and mark.trial.run != run
+
+
+def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
+    """Returns whether the record has changed. run: of the bridge that has seen the event."""
+    before, at_ms = record.SerializeToString(), now_ms - record.created_ms - event.ago_ms
+    for mark in record.marks[:]:
+        was_sent = mark.HasField("fetched_ms") or mark.restored
+        if mark.HasField("trial") and was_sent and at_ms >= marks.sent_ms(mark):
+            _note_in(record, mark, event, at_ms, run)
+    if event.kind != Event.KIND_CAME:
+        record.connection.was_brief = event.brief
+    return record.SerializeToString() != before
+
+
+def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: int) -> None:
+    trial, confirmations, noted = mark.trial, Confirmations(record), record.connection
+    if is_unwatched(mark, run):
+        trial.calm_ms = max(trial.calm_ms, at_ms)
+    is_confirmed = not confirmations.unconfirmed(mark)
+    has_soaked = at_ms - event.unnoticed_ms >= soak_start(confirmations, mark) + trial.soak_ms
+    if is_confirmed and has_soaked and not trial.away and not marks.may_have_missed(mark):
+        return
+    is_habit = event.brief and noted.was_brief
+    stays_connected = not event.brief or (noted.HasField("was_brief") and not noted.was_brief)
+    if event.kind == Event.KIND_CAME:
+        is_sign = trial.restarts
+        if trial.away or trial.restarts:
+            trial.away, trial.calm_ms = False, max(trial.calm_ms, at_ms)
+        if marks.may_have_missed(mark):  # it is sent the values again
+            trial.received_ms = at_ms
+    elif event.kind == Event.KIND_GOODBYE:
+        is_sign = False
+        trial.restarts |= not is_habit
+        trial.grave |= stays_connected
+        trial.away |= is_habit and marks.may_have_missed(mark)
+    else:
+        is_sign = trial.away = True
+        trial.grave |= stays_connected or (event.kind == Event.KIND_CLOSED and not is_habit)
+    trial.run = run
+    if is_sign and (is_confirmed or trial.grave):
+        trial.first_sign_ms = trial.first_sign_ms if trial.signs else at_ms
+        trial.signs = min(LOOP_SIGNS, trial.signs + 1)
+
+
+def note_return(record: DeviceRecord, now_ms: int) -> bool:
+    """For a device that is heard, in case the bridge has not seen it come. Returns whether it was away."""
+    away = [mark.trial for mark in record.marks[:] if mark.trial.away]
+    for trial in away:
+        trial.away, trial.calm_ms = False, now_ms - record.created_ms
+    return bool(away)
