@@ -365,18 +365,25 @@ def test_a_report_with_qos_0_waits_for_a_bridge_that_is_down(cluster, broker, de
         assert device.next("get/accepted", "get/rejected").get("state") == {"reported": {"a": 1}}
 
 
-def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devices):
-    with Device(broker, "crash") as device:
+@pytest.mark.parametrize("name", ["crash", "unwatched"])
+def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devices, name):
+    """Also while the bridge is down, because the broker queues its log."""
+    with Device(broker, name) as device:
         device.report("1", {"a": 0})
-        cluster.run("rollout start crash a=1 -n fleet --device crash --soak 1h --deadline 5s")
+        cluster.run(f"rollout start {name} a=1 -n fleet --device {name} --soak 1h --deadline 5s")
         device.next("update/delta", where=lambda body: body["state"])
         device.report("2", {"a": 1})
+        eventually(lambda: devices.get(name).connection.state == "connected", "the bridge has noted it")
         device.paho.loop_stop()
+        if name == "unwatched":
+            cluster.run("job pause mqtt")
+            eventually(lambda: devices.get(name).connection.state == "unknown", "the bridge has ended")
         device.paho.socket().close()
-        assert "was aborted" in str(cluster.run("rollout status crash --wait -n fleet", 1))
-    (bad,) = cluster.run("rollout status crash --devices bad -n fleet")["devices"]
+        cluster.run("job resume mqtt")
+        assert "was aborted" in str(cluster.run(f"rollout status {name} --wait -n fleet", 1))
+    (bad,) = cluster.run(f"rollout status {name} --devices bad -n fleet")["devices"]
     assert bad["detail"] == "it has lost its connection during the soak time"
-    assert cluster.run("device show crash -n fleet")["unconfirmed"] == ["/a"]
+    assert cluster.run(f"device show {name} -n fleet")["unconfirmed"] == ["/a"]
 
 
 def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):

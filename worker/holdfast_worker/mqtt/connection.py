@@ -80,15 +80,15 @@ class Connection(asyncio.Protocol):
 
     Attributes:
         has_session: the broker has kept the session of an earlier connection.
+        has_subscribed: until then, messages are those that the broker has queued in that session.
     """
 
     def __init__(self, broker: Broker, client_id: str) -> None:
-        self.has_session = False
+        self.has_session = self.has_subscribed = False
         self._broker, self._loop = broker, asyncio.get_running_loop()
         self._client_id, self._keepalive_s, self._heard_at = client_id, ANSWER_S, 0.0
         self._link: asyncio.Transport | None = None
         self._unread, self._number = bytearray(), 0
-        self._stale_topic: str | None = None
         self._unwritten: list[bytes] = []
         self._receive: Callable[[Message], None]
         self._failure: asyncio.Future[str] = self._loop.create_future()
@@ -104,9 +104,9 @@ class Connection(asyncio.Protocol):
     async def open(self, filters: list[str], hints: str, receive: Callable[[Message], None]) -> None:
         """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time.
 
-        hints: a further topic, which the broker may refuse. Queued ones are outdated, and dropped.
+        hints: a further topic, which the broker may refuse.
         """
-        self._receive, self._stale_topic = receive, hints
+        self._receive = receive
         link = await self._connect()
         note_broker(self._broker, link.get_extra_info("ssl_object"))
         wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
@@ -224,12 +224,11 @@ class Connection(asyncio.Protocol):
             message = Message(*packets.published(first, body), bool(first & packets.DUP))
             if message.number:
                 self._arrived.append(message)
-            is_stale = first & packets.RETAIN or message.topic == self._stale_topic
-            (self.acknowledge if is_stale else self._receive)(message)
+            (self.acknowledge if first & packets.RETAIN else self._receive)(message)
         elif kind == packets.CONNACK:
             self._on_connected(body)
         elif kind == packets.SUBACK:
-            self._stale_topic = None
+            self.has_subscribed = True
             self._answer.set_result(body[packets.sized(body, 2)[1] :])
         elif kind == packets.DISCONNECT:
             self._fail(f"has ended the connection: {_name(kind, body[0] if body else 0)}")

@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 from holdfast._shared import retry
 from holdfast._shared.documents.signs import BRIEF_MS
+from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 from holdfast.v1.devices_pb2 import DeviceDocument
@@ -33,12 +34,14 @@ CLIENTS_KEPT: Final = 200_000
 OFFERS_AT_ONCE: Final = 64
 PAUSE_S: Final = 1.0
 
-_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c(\d), k(\d+)(?:, u'.*')?\)\.")
-_LEFT: Final = re.compile(
-    r"Client (.+?)(?: \[\S+:\d+\])? (?:(?:been )?disconnected|closed its connection|has exceeded timeout).*"
-    r"|Bad socket read/write on client (.+): .*"
+_LINE: Final = re.compile(
+    r"(?:(?:(?P<second>\d{10})|[\d:T-]+): )?(?:"
+    r"New client connected from \S+ as (?P<came>.+) \(p\d, c(?P<clean>\d), k(?P<keepalive>\d+)"
+    r"(?:, u'.*')?\)\."
+    r"|Client (?P<left>.+?)(?: \[\S+:\d+\])? "
+    r"(?P<how>(?:(?:been )?disconnected|closed its connection|has exceeded timeout).*)(?<!not authorised\.)"
+    r"|Bad socket read/write on client (?P<broke>.+): .*)"
 )
-_TIME: Final = re.compile(r"\A[\d:T-]+: ")
 
 
 class _Line(NamedTuple):
@@ -70,18 +73,24 @@ class Fetches:
 
     # ---- what it learns ----
 
-    def read_log(self, payload: bytes) -> None:
-        """Takes a line of the broker's log. A client's id counts as the name of its thing."""
-        line = _TIME.sub("", payload[:4000].decode(errors="replace"))
-        if came := _CAME.fullmatch(line):
-            self._note_coming(unquote(came[1]), is_clean=came[2] == "1", patience_s=int(came[3]) * 3 // 2)
-        elif (left := _LEFT.fullmatch(line)) and not line.endswith("not authorised."):
-            how, kind = line[left.end(1 if left[1] else 2) :], Event.KIND_CLOSED
-            if how.endswith(" disconnected."):
-                kind = Event.KIND_GOODBYE
-            elif "timeout" in how or "taken over" in how:
-                kind = Event.KIND_SILENT
-            self._note_leaving(unquote(left[1] or left[2]), kind, has_timed_out="timeout" in how)
+    def read_log(self, payload: bytes, *, is_queued: bool = False) -> None:
+        """Takes a line of the broker's log. A client's id counts as the name of its thing.
+
+        is_queued: it is from while no bridge ran. The broker may have restarted since, so it gives no state.
+        """
+        if not (found := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
+            return
+        thing, how = unquote(found["came"] or found["left"] or found["broke"]), found["how"] or ""
+        kind = Event.KIND_CAME if found["came"] else _kind_of_end(how)
+        if is_queued:
+            ago_s = max(0, now_ms() / 1000 - int(found["second"]) - 1) if found["second"] else 0
+            self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
+        elif found["came"]:
+            self._note_coming(
+                thing, is_clean=found["clean"] == "1", patience_s=int(found["keepalive"]) * 3 // 2
+            )
+        else:
+            self._note_leaving(thing, kind, has_timed_out="timeout" in how)
 
     def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
         if self.is_connected(thing):
@@ -180,6 +189,12 @@ class Fetches:
             self._has_work.clear()
             while count := min(OFFERS_AT_ONCE, len(self._due)):
                 await asyncio.gather(*[attempt(*self._due.popitem(last=False)) for _ in range(count)])
+
+
+def _kind_of_end(how: str) -> Event.Kind.ValueType:
+    if how == "disconnected.":
+        return Event.KIND_GOODBYE
+    return Event.KIND_SILENT if "timeout" in how or "taken over" in how else Event.KIND_CLOSED
 
 
 def _keep(known: OrderedDict[str, Any], name: str, value: object) -> None:

@@ -113,7 +113,7 @@ class _Bridge:
 
     def _receive(self, message: Message) -> None:
         if message.topic == LOG_TOPIC:
-            self._fetches.read_log(message.payload)
+            self._fetches.read_log(message.payload, is_queued=not self._connection.has_subscribed)
             self._connection.acknowledge(message)
         else:
             self._requests.receive(message)

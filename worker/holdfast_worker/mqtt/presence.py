@@ -91,11 +91,14 @@ class Presence:
             now = monotonic()
             for name in (thing, *device.shadows):
                 self._set_state(name, event.kind == event.KIND_CAME, now)
-                if known := self._devices.get(name):
-                    # The first ones show what was unusual, and the last ones how it has ended.
-                    events = (*known.events, (now, event))
-                    known.events = events if len(events) <= EVENTS_MAX else events[:2] + events[4:]
-                    self._eventful[name] = None
+                self.note_event(name, event, now)
+
+    def note_event(self, name: str, event: pb.DeviceConnectionEvent, at: float) -> None:
+        """Of too many, it keeps the first ones, which show what was unusual, and the last ones."""
+        if (device := self._find(name)) is not None:
+            events = (*device.events, (at, event))
+            device.events = events if len(events) <= EVENTS_MAX else events[:2] + events[4:]
+            self._eventful[name] = None
 
     def note_request(self, device: str, rejection: str) -> None:
         """rejection: empty if it was accepted."""
