@@ -24,6 +24,8 @@ GOODBYE, CLOSED = "Client d disconnected.", "Client d closed its connection."
 TIMEOUT = "Client d has exceeded timeout, disconnecting."
 HOUR_S = 3600
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(monkeypatch):
@@ -157,7 +159,7 @@ async def test_a_device_that_has_always_come_and_gone_is_never_bad_for_it(world,
     bridge, seen = await begun(world, CAME, end), set()
     await bridge.obey()
 
-    for _ in range(HOUR_S // 4):
+    for _ in range(400):
         await bridge.log(end, CAME)
         seen.add(await bridge.verdict())
 

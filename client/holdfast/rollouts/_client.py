@@ -83,9 +83,9 @@ class Rollouts:
             canary: the first stage, as a number of devices or a share. Default: "1%".
             growth: the factor from one stage to the next. Default: 5.
             rate: devices written per second. Default: 1000.
-            soak: how long a device must report the values to succeed. Default: 60.
-            deadline: it fails if it does not report them so long after it has fetched them. Default: 300.
-            max_failures: abort if a larger share of the devices fail. Default: "10%".
+            soak: how long a device must stay well with the values to be good. Default: 60.
+            deadline: it is bad if it does not report them so long after receiving them. Default: 300.
+            max_failures: abort if a larger share of the devices are bad. Default: "10%".
             heard_again: a device must also sync or report after the soak time.
             standing: the values are the defaults of the group, also for devices that join it later.
             dry_run: only check and count.
@@ -139,8 +139,8 @@ class Rollouts:
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Ends it, and gives each device its earlier values. See `wait`.
 
-        Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`. It is undone
-        when the devices have reported their earlier values, or at the deadline: then they count as `kept`.
+        Fields that were set since then stay: see `devices(name, "overridden")`. It is undone when no device's
+        deadline or soak time is running. Check its `verdicts` then: only the good devices are restored.
         """
         return await self._change(name, _Change.ACTION_UNDO, timeout_s)
 

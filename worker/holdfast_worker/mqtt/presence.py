@@ -203,8 +203,9 @@ class Presence:
             version = (await call_devices(self._run.client, request, CALL_S)).version
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
-                device.events = events[: EVENTS_MAX - len(device.events)] + device.events
-                self._eventful[name] = None
+                if problem.reason not in (Reason.READ_ONLY, Reason.INVALID):  # a mirror, or too low a level
+                    device.events = events[: EVENTS_MAX - len(device.events)] + device.events
+                    self._eventful[name] = None
                 self._enqueue(name, device)
                 return False
         if not has_state:
