@@ -185,11 +185,12 @@ async def test_a_device_that_slept_through_the_change_is_unknown_until_it_wakes(
     assert (await world.work("it")).state == "done"
 
 
+@pytest.mark.parametrize("lines", [[TIMEOUT], []], ids=["noticed", "not noticed yet"])
 @in_world
-async def test_an_abort_takes_the_change_back_from_a_device_that_slept_through_it(world):
+async def test_an_abort_takes_the_change_back_from_a_device_that_slept_through_it(world, lines):
     bridge = await begun(world)
     await bridge.send()
-    await bridge.log(TIMEOUT)
+    await bridge.log(*lines)
 
     await ended(world, "it", "abort")
 

@@ -211,10 +211,11 @@ class Fleet:
                 return False
             change.give(document, draft, step)
             return True
-        if action is Action.WITHDRAW and mark is not None and has_it:
-            is_asleep = marks.may_have_missed(mark) and mark.trial.away
-            if not is_asleep and mark not in marks.unfetched(document.record):
-                return False
+        is_unreceived = (
+            mark is None or mark in marks.unfetched(document.record) or marks.may_have_missed(mark)
+        )
+        if action is Action.WITHDRAW and has_it and not is_unreceived:
+            return False
         change.take_back(document, step)
         return True
 

@@ -26,7 +26,7 @@ class Goal(StrEnum):
 
 
 class Action(StrEnum):
-    """What a step does. WITHDRAW is UNDO for the devices that have not fetched the change."""
+    """What a step does. WITHDRAW is UNDO for the devices that may not have received the change."""
 
     GIVE = "give"
     WITHDRAW = "withdraw"

@@ -42,7 +42,7 @@ A rollout is idle if it is standing, or lacks answers. Either may last for days.
 _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
 )  # fmt: skip
-_WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.OVERRIDDEN), Action.WITHDRAW)
+_WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.TRYING, Outcome.OVERRIDDEN), Action.WITHDRAW)
 _UNDO: Final = dict.fromkeys((*_HAVE_IT, Outcome.KEPT), Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
