@@ -185,6 +185,18 @@ async def test_a_device_that_slept_through_the_change_is_unknown_until_it_wakes(
     assert (await world.work("it")).state == "done"
 
 
+@in_world
+async def test_a_device_that_keeps_saying_goodbye_without_a_report_holds_up_its_stage_and_is_bad(world):
+    bridge = await begun(world, CAME, GOODBYE)
+    await bridge.send()
+    await bridge.log(GOODBYE)
+    assert [*await world.outcomes("it", "trying")] == ["d"]
+
+    await bridge.log(*[CAME, GOODBYE] * DEADLINE_S, after_s=1)
+
+    assert await bridge.verdict() == "bad"
+
+
 @pytest.mark.parametrize("lines", [[TIMEOUT], []], ids=["noticed", "not noticed yet"])
 @in_world
 async def test_an_abort_takes_the_change_back_from_a_device_that_slept_through_it(world, lines):

@@ -55,15 +55,14 @@ def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: in
     stays_connected = not event.brief or (noted.HasField("was_brief") and not noted.was_brief)
     if event.kind == Event.KIND_CAME:
         is_sign = trial.restarts
+        if marks.may_have_missed(mark):  # it is sent the values again; a goodbye excuses it only twice
+            trial.unasked, trial.received_ms = trial.away or not trial.received_ms, at_ms
         if trial.away or trial.restarts:
             trial.away, trial.calm_ms = False, max(trial.calm_ms, at_ms)
-        if marks.may_have_missed(mark):  # it is sent the values again
-            trial.received_ms = at_ms
     elif event.kind == Event.KIND_GOODBYE:
         is_sign = False
         trial.restarts |= not is_habit
         trial.grave |= stays_connected
-        trial.away |= is_habit and marks.may_have_missed(mark)
     else:
         is_sign = trial.away = True
         trial.grave |= stays_connected or (event.kind == Event.KIND_CLOSED and not is_habit)
