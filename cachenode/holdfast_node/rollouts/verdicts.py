@@ -128,7 +128,8 @@ class Judge:
             return None
         if trial.away:
             return Judgment(Outcome.PENDING, "it seems to sleep, and may not have received the change")
-        was_off = not noted.connected and (noted.was_brief or noted.run not in (0, trial.run))
+        sleeps = noted.was_brief and not trial.restarts
+        was_off = not noted.connected and (sleeps or noted.run not in (0, trial.run))
         was_new = noted.since_ms > self._record.created_ms + self._received_ms - signs.BRIEF_MS
         if was_off or (was_new and (not self._run or self._run != trial.run)):
             detail = "the bridge cannot tell whether it has received the change"
