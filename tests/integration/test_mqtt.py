@@ -355,6 +355,37 @@ def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, d
         assert devices.get("flood").reported == {"n": "last"}
 
 
+def test_a_report_with_qos_0_waits_for_a_bridge_that_is_down(cluster, broker, devices):
+    """The message with QoS 1 shows that the broker has taken it."""
+    with Device(broker, "hasty") as device:
+        cluster.run("job pause mqtt")
+        device.paho.publish(device.topic + "update", json.dumps({"state": {"reported": {"a": 1}}}), 0)
+        device.send("get", {"clientToken": "g"})
+        cluster.run("job resume mqtt")
+        assert device.next("get/accepted", "get/rejected").get("state") == {"reported": {"a": 1}}
+
+
+@pytest.mark.parametrize("name", ["crash", "unwatched"])
+def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devices, name):
+    """Also while the bridge is down, because the broker queues its log."""
+    with Device(broker, name) as device:
+        device.report("1", {"a": 0})
+        cluster.run(f"rollout start {name} a=1 -n fleet --device {name} --soak 1h --deadline 5s")
+        device.next("update/delta", where=lambda body: body["state"])
+        device.report("2", {"a": 1})
+        eventually(lambda: devices.get(name).connection.state == "connected", "the bridge has noted it")
+        device.paho.loop_stop()
+        if name == "unwatched":
+            cluster.run("job pause mqtt")
+            eventually(lambda: devices.get(name).connection.state == "unknown", "the bridge has ended")
+        device.paho.socket().close()
+        cluster.run("job resume mqtt")
+        assert "was aborted" in str(cluster.run(f"rollout status {name} --wait -n fleet", 1))
+    (bad,) = cluster.run(f"rollout status {name} --devices bad -n fleet")["devices"]
+    assert bad["detail"] == "it has lost its connection during the soak time"
+    assert cluster.run(f"device show {name} -n fleet")["unconfirmed"] == ["/a"]
+
+
 def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
     """The schema holds for it too. A change while the job starts again is sent as well."""
     with Device(broker, "switch") as switch:

@@ -19,7 +19,7 @@ from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import BAD, GOOD, UNKNOWN, Outcome, verdict_of
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
@@ -83,9 +83,9 @@ class Rollouts:
             canary: the first stage, as a number of devices or a share. Default: "1%".
             growth: the factor from one stage to the next. Default: 5.
             rate: devices written per second. Default: 1000.
-            soak: how long a device must report the values to succeed. Default: 60.
-            deadline: it fails if it does not report them so long after it has fetched them. Default: 300.
-            max_failures: abort if a larger share of the devices fail. Default: "10%".
+            soak: how long a device must stay well with the values to be good. Default: 60.
+            deadline: it is bad if it does not report them so long after receiving them. Default: 300.
+            max_failures: abort if a larger share of the devices are bad. Default: "10%".
             heard_again: a device must also sync or report after the soak time.
             standing: the values are the defaults of the group, also for devices that join it later.
             dry_run: only check and count.
@@ -139,8 +139,8 @@ class Rollouts:
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Ends it, and gives each device its earlier values. See `wait`.
 
-        Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`. It is undone
-        when the devices have reported their earlier values, or at the deadline: then they count as `kept`.
+        Fields that were set since then stay: see `devices(name, "overridden")`. It is undone when no device's
+        deadline or soak time is running. Check its `verdicts` then: only the good devices are restored.
         """
         return await self._change(name, _Change.ACTION_UNDO, timeout_s)
 
@@ -164,13 +164,18 @@ class Rollouts:
     async def devices(
         self, name: str, outcomes: str | Iterable[str] = (), *, timeout_s: float | None = None
     ) -> AsyncIterator[RolloutDevice]:
-        """The devices that now have an outcome such as "failed"; without one, all. It scans the fleet."""
+        """The devices that now have a verdict such as "bad", or an outcome; else all. It scans the fleet."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
+        asked, state = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)], ""
+        if asked != wanted:  # nodes up to 0.4.0 know only outcomes
+            state = (await self.get(name, timeout_s=timeout_s)).state
+            asked += [each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT]
         while True:
-            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
+            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=asked, page=place)
             page = await self._call(request, timeout_s)
             for each in page.devices:
-                yield RolloutDevice(each.device, each.outcome, each.detail)
+                if each.outcome in wanted or (each.verdict or verdict_of(each.outcome, state)) in wanted:
+                    yield RolloutDevice(each.device, each.outcome, each.detail)
             if not (place := page.next):
                 return
 

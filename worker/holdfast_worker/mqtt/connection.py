@@ -80,10 +80,11 @@ class Connection(asyncio.Protocol):
 
     Attributes:
         has_session: the broker has kept the session of an earlier connection.
+        has_subscribed: until then, messages are those that the broker has queued in that session.
     """
 
     def __init__(self, broker: Broker, client_id: str) -> None:
-        self.has_session = False
+        self.has_session = self.has_subscribed = False
         self._broker, self._loop = broker, asyncio.get_running_loop()
         self._client_id, self._keepalive_s, self._heard_at = client_id, ANSWER_S, 0.0
         self._link: asyncio.Transport | None = None
@@ -103,7 +104,7 @@ class Connection(asyncio.Protocol):
     async def open(self, filters: list[str], hints: str, receive: Callable[[Message], None]) -> None:
         """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time.
 
-        hints: a further topic, which the broker may refuse and keeps nothing of.
+        hints: a further topic, which the broker may refuse.
         """
         self._receive = receive
         link = await self._connect()
@@ -227,6 +228,7 @@ class Connection(asyncio.Protocol):
         elif kind == packets.CONNACK:
             self._on_connected(body)
         elif kind == packets.SUBACK:
+            self.has_subscribed = True
             self._answer.set_result(body[packets.sized(body, 2)[1] :])
         elif kind == packets.DISCONNECT:
             self._fail(f"has ended the connection: {_name(kind, body[0] if body else 0)}")

@@ -15,7 +15,10 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from holdfast._shared import retry
+from holdfast._shared.documents.signs import BRIEF_MS
+from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import HoldfastError
+from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 from holdfast.v1.devices_pb2 import DeviceDocument
 
 from holdfast_worker.mqtt.presence import Presence
@@ -31,24 +34,31 @@ CLIENTS_KEPT: Final = 200_000
 OFFERS_AT_ONCE: Final = 64
 PAUSE_S: Final = 1.0
 
-_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c(\d), k\d+(?:, u'.*')?\)\.")
-_LEFT: Final = re.compile(
-    r"Client (.+?)(?: \[\S+:\d+\])? (?:(?:been )?disconnected|closed its connection|has exceeded timeout).*"
-    r"|Bad socket read/write on client (.+): .*"
+_LINE: Final = re.compile(
+    r"(?:(?:(?P<second>\d{10})|[\d:T-]+): )?(?:"
+    r"New client connected from \S+ as (?P<came>.+) \(p\d, c(?P<clean>\d), k(?P<keepalive>\d+)"
+    r"(?:, u'.*')?\)\."
+    r"|Client (?P<left>.+?)(?: \[\S+:\d+\])? "
+    r"(?P<how>(?:(?:been )?disconnected|closed its connection|has exceeded timeout).*)(?<!not authorised\.)"
+    r"|Bad socket read/write on client (?P<broke>.+): .*)"
 )
-_TIME: Final = re.compile(r"\A[\d:T-]+: ")
 
 
 class _Line(NamedTuple):
-    """The latest of the log about a thing."""
+    """The latest of the log about a thing. patience_s: of the broker with a silent connection."""
 
-    is_connected: bool
-    is_clean: bool
+    kind: Event.Kind.ValueType
     at: float
+    is_clean: bool = False
+    patience_s: int = 0
+
+    @property
+    def is_connected(self) -> bool:
+        return self.kind == Event.KIND_CAME
 
 
 class Fetches:
-    """See the module docstring."""
+    """What the broker's log says about each thing, and the changes that wait for it."""
 
     def __init__(self, settings: Settings, presence: Presence) -> None:
         self._settings, self._presence = settings, presence
@@ -57,21 +67,49 @@ class Fetches:
         self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # no device has got their last message
         self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
         self._has_work = asyncio.Event()
+        self._before_log = _Line(
+            Event.KIND_CAME, monotonic()
+        )  # stands for a connection that it has not named
 
     # ---- what it learns ----
 
-    def read_log(self, payload: bytes) -> None:
-        """Takes a line of the broker's log. A client's id counts as the name of its thing."""
-        line = _TIME.sub("", payload[:4000].decode(errors="replace"))
-        if not (found := (came := _CAME.fullmatch(line)) or _LEFT.fullmatch(line)):
+    def read_log(self, payload: bytes, *, is_queued: bool = False) -> None:
+        """Takes a line of the broker's log. A client's id counts as the name of its thing.
+
+        is_queued: it is from while no bridge ran. The broker may have restarted since, so it gives no state.
+        """
+        if not (found := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
             return
-        thing, is_clean = unquote(found[1] or found[2]), came is not None and came[2] == "1"
-        _keep(self._log, thing, _Line(bool(came), is_clean, monotonic()))
-        self._presence.note_connection(thing, is_connected=bool(came))
+        thing, how = unquote(found["came"] or found["left"] or found["broke"]), found["how"] or ""
+        kind = Event.KIND_CAME if found["came"] else _kind_of_end(how)
+        if is_queued:
+            ago_s = max(0, now_ms() / 1000 - int(found["second"]) - 1) if found["second"] else 0
+            self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
+        elif found["came"]:
+            self._note_coming(
+                thing, is_clean=found["clean"] == "1", patience_s=int(found["keepalive"]) * 3 // 2
+            )
+        else:
+            self._note_leaving(thing, kind, has_timed_out="timeout" in how)
+
+    def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
+        if self.is_connected(thing):
+            self._note_leaving(thing, Event.KIND_SILENT, has_timed_out=False)
+        _keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, patience_s))
+        self._presence.note_connection(thing, Event(kind=Event.KIND_CAME))
         if is_clean:
             asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
-        elif came:
+        else:
             self._greet(thing)
+
+    def _note_leaving(self, thing: str, kind: Event.Kind.ValueType, *, has_timed_out: bool) -> None:
+        before = self._log.get(thing, self._before_log)
+        silent_s = before.patience_s if kind == Event.KIND_SILENT else 0
+        event = Event(kind=kind, brief=1000 * (monotonic() - before.at - silent_s) < BRIEF_MS)
+        if has_timed_out and not event.brief:  # for a device that sleeps, no soak time would ever pass
+            event.unnoticed_ms = 1000 * silent_s
+        _keep(self._log, thing, _Line(kind, monotonic()))
+        self._presence.note_connection(thing, event)
 
     def note_arrival(self, thing: str) -> None:
         """Of a request. One that is too late for a last will shows that the log has missed a return."""
@@ -92,6 +130,10 @@ class Fetches:
     def is_connected(self, thing: str) -> bool | None:
         """None: the log has no entry."""
         return line.is_connected if (line := self._log.get(thing)) else None
+
+    def is_lost(self, thing: str) -> bool:
+        """Whether it has left in a way that makes the broker publish its last will."""
+        return thing in self._log and self._log[thing].kind in (Event.KIND_CLOSED, Event.KIND_SILENT)
 
     def must_wait(self, document: DeviceDocument) -> bool:
         """Whether it has a rollout's change for a device that is off. No abort could recall that message."""
@@ -122,6 +164,7 @@ class Fetches:
 
     def offer(self, device: str, *, is_greeting: bool = False) -> None:
         """is_greeting: the device may have no change to fetch."""
+        self._presence.follow(device)
         if not is_greeting or len(self._due) < CLIENTS_KEPT:
             self._due[device] = is_greeting and self._due.get(device, True)
             self._has_work.set()
@@ -146,6 +189,12 @@ class Fetches:
             self._has_work.clear()
             while count := min(OFFERS_AT_ONCE, len(self._due)):
                 await asyncio.gather(*[attempt(*self._due.popitem(last=False)) for _ in range(count)])
+
+
+def _kind_of_end(how: str) -> Event.Kind.ValueType:
+    if how == "disconnected.":
+        return Event.KIND_GOODBYE
+    return Event.KIND_SILENT if "timeout" in how or "taken over" in how else Event.KIND_CLOSED
 
 
 def _keep(known: OrderedDict[str, Any], name: str, value: object) -> None:
