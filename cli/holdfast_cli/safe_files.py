@@ -10,8 +10,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
-from holdfast_raft.platform import operating_system
-
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
@@ -38,6 +36,8 @@ def replace_file(path: Path, data: bytes, mode: int = 0o600, *, syncs: bool = Tr
 @contextmanager
 def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> Iterator[IO[bytes]]:
     """A new file, which takes the place of `path` if the block succeeds. Raises OSError."""
+    from holdfast_raft.platform import operating_system  # here, because help pages load this module
+
     file = tempfile.NamedTemporaryFile(dir=path.parent, delete=False)  # noqa: SIM115 - renamed below
     try:
         with file:

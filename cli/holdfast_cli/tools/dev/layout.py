@@ -24,8 +24,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from holdfast_raft.platform import operating_system
-
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
 
@@ -256,6 +254,8 @@ def ports_in_use(shape: Shape) -> list[str]:
 
 
 def _is_in_use(port: int) -> bool:
+    from holdfast_raft.platform import operating_system  # here, because help pages load this module
+
     # macOS lets a server listen on 127.0.0.1 beside one on all interfaces, and takes that one's clients.
     for host in (HOST, ALL_INTERFACES) if operating_system.IS_MACOS else (HOST,):
         with socket.socket() as probe:
