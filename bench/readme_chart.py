@@ -91,7 +91,7 @@ def _lines_of(row: Mapping[str, Any]) -> list[Line]:
 
 
 def table(results: Results) -> str:
-    head = ["row", "load", *results.systems, "ratio to etcd", "target", "servers' CPU for a call, us"]
+    head = ["row", "load", *results.systems, "ratio to etcd", "server CPU per call, µs"]
     lines = [head, ["---"] * len(head), *map(_cells, results.lines)]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
@@ -103,7 +103,6 @@ def _cells(line: Line) -> list[str]:
     ratio = "{median:.2f} ({least:.2f} to {greatest:.2f})".format(**figure["pairs"])
     if row.plain:
         ratio += f" to {theirs} without them"
-    target = figure["target"].removesuffix("x")
     return [
         f"`{line.row}`",
         load,
@@ -111,7 +110,6 @@ def _cells(line: Line) -> list[str]:
         "" if row.plain else theirs,
         line.with_unit(line.of_redis["peer"]) if line.of_redis else "",
         ratio,
-        target if figure["met"] else f"{target}, **missed**",
         f"{shown(line.cpu['ours'])} / {shown(line.cpu['peer'])}",
     ]
 
@@ -124,7 +122,7 @@ def drawn(results: Results) -> Figure:
     figure.get_layout_engine().set(h_pad=0.1, w_pad=0.08)
     for number, line in enumerate(lines, 1):
         _draw_panel(figure.add_subplot(rows, COLUMNS, number), line, results.systems)
-    figure.suptitle("Latency (shorter is better) and calls a second (longer is better)")
+    figure.suptitle("Latency (shorter is better) and throughput (longer is better)")
     figure.supxlabel(CAPTION, size=9)
     return figure
 

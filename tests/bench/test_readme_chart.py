@@ -50,7 +50,7 @@ def test_the_chart_has_the_figures_of_the_measurements():
     assert in_chart == {cell for cell in (*head, *charted) if re.fullmatch(FIGURE, cell)}
 
 
-def test_every_target_of_the_mission_is_drawn_beside_both_peers_also_one_that_is_missed(tmp_path):
+def test_every_load_of_the_mission_is_drawn_beside_both_peers_even_if_holdfast_is_slower(tmp_path):
     """The table has the other families too."""
     (tmp_path / "images").mkdir()
     shutil.copy(DOCS / "measurements.md", tmp_path)
@@ -62,7 +62,7 @@ def test_every_target_of_the_mission_is_drawn_beside_both_peers_also_one_that_is
     assert (head[2:5], [*rows]) == (["Holdfast", "etcd 9.8.7", "Redis 6.5.4"], [*mission_rows.ROWS])
     assert rows["mission-c1p"] == [
         "one caller, only puts: put p50", "2 ms", "1 ms", "0.1 ms",
-        "2.00 (2.00 to 2.00)", "<= 1, **missed**", "5 / 15",
+        "2.00 (2.00 to 2.00)", "5 / 15",
     ]  # fmt: skip
     assert rows["secured-c256"][1:5] == ["300/s", "", "", "1.00 (1.00 to 1.00) to 300/s without them"]
     texts = texts_of_chart(tmp_path)

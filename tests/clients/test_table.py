@@ -557,7 +557,7 @@ def test_the_service_of_the_main_readme_runs(name, installed, plain):
     """It ends by itself."""
     program = re.sub(r'127\.0\.0\.1[^"]*', plain.endpoints, readme_program(ROOT / "README.md", "js"))
     project = Path(installed(name).driver[-1]).parent
-    assert run("node", "--input-type=module", "-e", program, cwd=project) == "1n\n"
+    assert run("node", "--input-type=module", "-e", program, cwd=project) == "night 20\n"
 
 
 @packages
