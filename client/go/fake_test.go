@@ -186,6 +186,7 @@ func (f *fakeCluster) next() *received {
 var requestTypes = map[string]proto.Message{
 	pb.Cache_Get_FullMethodName:         &pb.GetRequest{},
 	pb.Cache_Put_FullMethodName:         &pb.PutRequest{},
+	pb.Cache_GetTime_FullMethodName:     &pb.GetTimeRequest{},
 	pb.Watch_WatchPrefix_FullMethodName: &pb.WatchPrefixRequest{},
 	pb.Devices_Get_FullMethodName:       &pb.DevicesGetRequest{},
 	pb.Devices_Update_FullMethodName:    &pb.DevicesUpdateRequest{},
@@ -256,6 +257,12 @@ func (r *received) send(response proto.Message) {
 func (r *received) reply(response proto.Message) {
 	r.send(response)
 	r.end <- nil
+}
+
+// fail ends a unary call with a node's error.
+func (r *received) fail(details *pb.Error) {
+	state, _ := status.New(codes.Unknown, details.Message).WithDetails(details)
+	r.end <- state.Err()
 }
 
 func (r *received) breakOff() { r.end <- status.Error(codes.Unavailable, "the connection broke") }

@@ -253,6 +253,23 @@ func TestAWrongClockIsCorrectedUnlessTheWriteIsInDoubt(t *testing.T) {
 	})
 }
 
+func TestALateUnaryWriteGetsANewIdentityOnlyIfTheNodeRulesOutAnEffect(t *testing.T) {
+	for _, field := range []string{"request_id.not_after_ms", ""} {
+		inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+			ctx := metadata.AppendToOutgoingContext(t.Context(), "traceparent", "makes it unary")
+			put := startPut(ctx, cluster.connect(1), "a")
+			cluster.next().fail(&pb.Error{Reason: pb.Reason_REASON_TOO_LATE, Outcome: Unknown, Field: field})
+			cluster.next().reply(&pb.GetTimeResponse{StampMs: 9 * testStampMs})
+			if field == "" {
+				put.fails(t, pb.Reason_REASON_TOO_LATE, Unknown)
+				return
+			}
+			cluster.next().reply(&pb.PutResponse{})
+			put.succeeds(t)
+		})
+	}
+}
+
 func TestAWriteInDoubtIsNotRetriedInANewIncarnation(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		cluster.change(blackHole, 2, 3)

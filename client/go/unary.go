@@ -26,7 +26,6 @@ type unaryAttempt struct {
 	timeout time.Duration
 	token   *pb.Token // for a read at the level Session
 	claims  uint64    // session.claims when it began
-	began   time.Time
 }
 
 // attemptUnary makes an attempt on the call's route.
@@ -67,8 +66,9 @@ func (c *Client) beginUnary(ctx context.Context, k *call) (*unaryAttempt, *Error
 	if failure := c.findRoute(ctx, k); failure != nil {
 		return nil, failure
 	}
-	a := &unaryAttempt{client: c, call: k, link: k.route.link, claims: c.session.claims, began: time.Now()}
-	if k.isTooLate(a.began) {
+	a := &unaryAttempt{client: c, call: k, link: k.route.link, claims: c.session.claims}
+	now := time.Now()
+	if k.isTooLate(now) {
 		return nil, interrupted(context.DeadlineExceeded, "while the call waited in the client")
 	}
 	if k.key != nil && !k.route.isDirect {
@@ -83,7 +83,7 @@ func (c *Client) beginUnary(ctx context.Context, k *call) (*unaryAttempt, *Error
 	a.timeout = firstUnaryTimeout
 	if s := a.link.stream; s != nil {
 		a.timeout += 4 * s.liveness.roundTrip
-		s.liveness.allowFor(k.losses, a.began)
+		s.liveness.allowFor(k.losses, now)
 	}
 	a.timeout <<= min(k.timeouts, 10)
 	a.link.acquire(awaiting)
@@ -166,7 +166,7 @@ func (a *unaryAttempt) invokeWrite(method string, request, response proto.Messag
 	knowsTime := c.clock.isKnown()
 	c.mu.Unlock()
 	if !knowsTime {
-		if _, failure := a.askTime(); failure != nil {
+		if failure := a.askTime(); failure != nil {
 			return failure.withOutcome(Refused)
 		}
 	}
@@ -182,8 +182,9 @@ func (a *unaryAttempt) invokeWrite(method string, request, response proto.Messag
 
 	failure := a.invoke(method, request, response)
 	if failure != nil && hasWrongTime(failure) {
-		// The node calls TOO_LATE unknown. But an attempt that was already late when it began had no effect.
-		if corrected, failed := a.askTime(); failed == nil && corrected.at(a.began) > k.operation.NotAfterMs {
+		// TOO_LATE is always unknown, because of earlier calls. The node names the field if this call had no effect.
+		hadNoEffect := failure.Reason == pb.Reason_REASON_TOO_LATE && failure.Details.GetField() != ""
+		if failed := a.askTime(); failed == nil && hadNoEffect {
 			failure.Outcome = Refused
 		}
 	}
@@ -191,17 +192,17 @@ func (a *unaryAttempt) invokeWrite(method string, request, response proto.Messag
 }
 
 // askTime corrects the clock of the call's shard.
-func (a *unaryAttempt) askTime() (clock, *Error) {
+func (a *unaryAttempt) askTime() *Error {
 	c := a.client
 	response := &pb.GetTimeResponse{}
 	request := &pb.GetTimeRequest{Key: c.keyMessage(a.call.key)}
 	if failure := a.invoke(pb.Cache_GetTime_FullMethodName, request, response); failure != nil {
-		return clock{}, failure
+		return failure
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.setClock(a.call.shard, response.StampMs, time.Now())
-	return c.clock, nil
+	return nil
 }
 
 // keyMessage has only the namespace if the key is nil.

@@ -76,7 +76,10 @@ def _under_request_id(failure: HoldfastError) -> HoldfastError:
     """The failure of a write whose identity the caller has chosen. It names the rule that was missed."""
     doubt = "an earlier attempt under this request id may have taken effect"
     outcome: Outcome | None = Outcome.UNKNOWN
+    field = failure.field
     if failure.reason is Reason.TOO_LATE:
+        # The field tells a caller that has made no earlier call that it may retry under a new request id.
+        field = "request_id.not_after_ms" if failure.outcome is Outcome.REFUSED else ""
         advice = f"{doubt}. not_after_ms is a time in ms since 1970, like header.stamp_ms"
     elif is_below_mark(failure.reason, failure.message):
         advice = f"{doubt}. answered_below must not pass a sequence that you still wait for"
@@ -85,4 +88,4 @@ def _under_request_id(failure: HoldfastError) -> HoldfastError:
         outcome = failure.outcome
     else:
         return failure
-    return error(failure.reason, f"{failure.message}; {advice}", outcome=outcome, field=failure.field)
+    return error(failure.reason, f"{failure.message}; {advice}", outcome=outcome, field=field)

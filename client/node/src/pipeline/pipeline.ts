@@ -339,10 +339,9 @@ export class Pipeline {
     const proceed = (stamp: number) => {
       if (call.isDone) return;
       this.session.setClock(group, stamp, performance.now());
-      // The error of a unary call does not tell whether the node's own attempts had an effect. They had none if the
-      // time was over from the start.
-      const wasNeverValid = call.isUnary && this.session.groupTime(group, call.firstSentAt) > call.notAfterMs;
-      const hadNoEffect = failure.outcome === "REFUSED" || wasNeverValid;
+      // A unary TOO_LATE is always unknown, because of earlier calls. The node names the field if this one had no effect.
+      const wasOnlyLate = call.isUnary && failure.reason === "TOO_LATE" && Boolean(failure.field);
+      const hadNoEffect = failure.outcome === "REFUSED" || wasOnlyLate;
       if (!stamp || !hadNoEffect || call.clockCorrections++ >= CLOCK_CORRECTIONS_MAX) {
         this.fail(call, failure);
         return;

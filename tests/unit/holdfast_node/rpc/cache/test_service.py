@@ -261,6 +261,7 @@ def test_a_write_under_a_request_id_takes_effect_once(tmp_path: Path) -> None:
         assert (first.number, second.number, second.revision) == (5, 5, first.revision)
         assert (reused.reason, reused.outcome) == (Reason.SEQUENCE_REUSED, Outcome.REFUSED)
         assert (late.reason, late.outcome) == (Reason.TOO_LATE, Outcome.UNKNOWN)
+        assert late.field == "request_id.not_after_ms"
         assert "each row of a PutMany" in reused.message
         assert "ms since 1970" in late.message
 

@@ -210,15 +210,15 @@ final class Results {
     }
 
     /**
-     * A new identity is safe only if the node's own attempts had no effect. The error of a unary call does not tell
-     * that, but they had none if the old identity was never valid.
+     * A new identity is safe only if the node's own attempts had no effect. A unary TOO_LATE is always unknown,
+     * because of earlier calls, but the node names the field if this call had no effect.
      */
     private void renewIdentity(Call<?> call, Types.Error failure, Origin origin, long stampMs) {
-        var shards = pipeline.shards;
-        shards.learnTime(call.turn.shard, stampMs, Clock.nowMs());
-        boolean wasNeverValid = failure.getReason() != Reason.REASON_TOO_LATE
-                || shards.stampAt(call.turn.shard, call.sentAt) > call.notAfterMs;
-        boolean hadNoEffect = origin.isUnary() ? wasNeverValid : failure.getOutcome() == OUTCOME_REFUSED;
+        pipeline.shards.learnTime(call.turn.shard, stampMs, Clock.nowMs());
+        boolean wasOnlyLate = origin.isUnary()
+                && failure.getReason() == Reason.REASON_TOO_LATE
+                && !failure.getField().isEmpty();
+        boolean hadNoEffect = failure.getOutcome() == OUTCOME_REFUSED || wasOnlyLate;
         if (!hadNoEffect) {
             retryOrEnd(call, failure, origin);
             return;
