@@ -1,4 +1,4 @@
-"""The commands and the program of docs/guide/grpc.md, on real nodes."""
+"""The commands and the programs of docs/guide/grpc.md, on real nodes."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from tests.integration.example_programs import ROOT, run
+from tests.integration.example_programs import ROOT, Missing, go, run
 from tests.integration.process_cluster import ProcessCluster, running
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,7 @@ def blocks_of(language: str, cluster: ProcessCluster) -> list[str]:
 
 def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
     """Each run has a new idempotency key."""
-    program, _ = blocks_of("python", cluster)
+    program, _, _ = blocks_of("python", cluster)
 
     printed = [
         run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) for _ in range(2)
@@ -46,12 +47,32 @@ def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
 
 
 def test_the_streaming_program_of_the_guide_reads_what_it_has_written(cluster: ProcessCluster) -> None:
-    _, program = blocks_of("python", cluster)
+    _, program, _ = blocks_of("python", cluster)
 
     printed = run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"})
 
     values = {int(sequence): value for sequence, _, *value in map(str.split, printed.splitlines())}
     assert values == {1: [], 2: ["eco"], 3: [], 4: ["eco"], 5: [], 6: ["eco"]}
+
+
+def test_the_go_stub_of_the_guide_reads_what_it_has_written(cluster: ProcessCluster, tmp_path: Path) -> None:
+    (program,) = blocks_of("go", cluster)
+    (tmp_path / "main.go").write_text(program)
+    try:
+        go(ROOT / "client/go", "build", "-o", tmp_path / "stream", tmp_path / "main.go")
+    except Missing as missing:
+        pytest.skip(str(missing))
+
+    printed = run(tmp_path / "stream", cwd=tmp_path)
+
+    values = {int(sequence): value for sequence, _, *value in map(str.split, printed.splitlines())}
+    assert values == {1: [], 2: ["eco"], 3: [], 4: ["eco"], 5: [], 6: ["eco"]}
+
+
+def test_a_second_service_reads_the_write_of_the_first(cluster: ProcessCluster) -> None:
+    _, _, program = blocks_of("python", cluster)
+
+    assert run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) == "paid\n"
 
 
 def commands(cluster: ProcessCluster) -> list[list[str]]:
