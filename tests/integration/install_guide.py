@@ -178,7 +178,7 @@ def play(machines: Machines) -> dict[str, object]:
 
     def replace() -> int:
         machines.lose_disk(three[2])
-        return machines.follow(blocks("maintenance.md", "Replace a lost node"), [])
+        return machines.follow(blocks("maintenance.md", "Replace a failed host or disk"), [])
 
     seen["replace_actions"], seen["calls"] = asyncio.run(under_load(machines.folder, replace))
     after = {node["id"]: node["address"] for node in machines.json("holdfast node list")}
@@ -187,7 +187,7 @@ def play(machines: Machines) -> dict[str, object]:
     seen["nodes"] = len(after)
     if machines.wheels:
         machines.add_host("cache-4")
-        seen["add_actions"] = machines.follow([*blocks("install.md", "Add a node"), install[1]], ["cache-4"])
+        seen["add_actions"] = machines.follow([*blocks("install.md", "Add a host"), install[1]], ["cache-4"])
         eventually(lambda: listens("cache-4"), "the fourth host serves")
         assert "cache-4:7400" in machines.run("holdfast node list")
     return seen
