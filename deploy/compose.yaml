@@ -1,29 +1,30 @@
 # Three nodes with TLS, each with its own network namespace, name and key. From the repository's root:
 #   docker compose -f deploy/compose.yaml build
-#   docker compose -f deploy/compose.yaml run --rm certs                  once, and to renew the certificates
+#   docker compose -f deploy/compose.yaml run --rm certs                  once, and to rotate the certificates
 #   docker compose -f deploy/compose.yaml up --detach
-#   docker compose -f deploy/compose.yaml run --rm cli cluster init       once: founds it, with rights on
+#   docker compose -f deploy/compose.yaml run --rm cli cluster init       once: bootstraps it, with access control
 #   docker compose -f deploy/compose.yaml run --rm cli user create worker --role admin
 #   docker compose -f deploy/compose.yaml up --wait worker                with deploy/worker/worker.toml, if you have jobs
 #
-# A node with an empty volume joins under a new id, or waits. docs/operations/install.md replaces a lost one.
+# A node with an empty volume joins under a new id, or waits. To replace a lost volume, see
+# docs/operations/install.md.
 name: holdfast
 
 x-node: &node
   image: holdfast
   pull_policy: never
   restart: always
-  # A small process 1 that passes signals on, so that SIGTERM counts from the container's first moment.
+  # A minimal init process forwards signals, so that SIGTERM works from the moment the container starts.
   init: true
   stop_grace_period: 25s
-  # The three share this machine. At its first start each gets a process for each of these cores.
-  # Docker refuses more than the machine has.
+  # The three containers share this machine. At its first start, each one gets a process per CPU given here.
+  # Docker refuses more CPUs than the machine has.
   cpus: ${NODE_CPUS:-1}
   environment: &environment
     HOLDFAST_TLS_CA_FILE: /tls/ca.crt
     HOLDFAST_TLS_CERT_FILE: /tls/tls.crt
     HOLDFAST_TLS_KEY_FILE: /tls/tls.key
-  # http.client asks the node itself, whatever https_proxy says.
+  # http.client connects to the node directly, even if https_proxy is set.
   healthcheck:
     test:
       - CMD-SHELL
@@ -67,7 +68,7 @@ services:
       - node-3:/var/lib/holdfast
       - tls-3:/tls:ro
 
-  # The only container that sees the key of the CA. It runs as root to hand each key to the user of the nodes.
+  # The only container that sees the CA's key. It runs as root so that it can make the nodes' user own their keys.
   certs:
     image: holdfast
     pull_policy: never
@@ -95,7 +96,7 @@ services:
       - tls-admin:/tls/admin
       - tls-worker:/tls/worker
 
-  # Runs jobs. The folder ./worker has its destinations and their secrets, readable by user 10001: worker.example.toml.
+  # Runs jobs. Put its destinations and secrets into ./worker, readable by user 10001; see worker.example.toml.
   worker:
     image: holdfast
     pull_policy: never

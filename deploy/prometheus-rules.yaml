@@ -1,11 +1,11 @@
-# Alerts on what nodes measure; every metric: docs/reference/metrics.md. Tests of each: tests/repo/alerts.yaml.
+# Prometheus alerts for Holdfast. docs/reference/metrics.md lists the metrics; tests/repo/alerts.yaml tests the rules.
 #
 # The rules expect the scrape job `holdfast`, and targets with the label `cluster`, as in
-# docs/operations/monitoring.md. Nodes do not export it: a node that is down exports nothing, and its alert
-# must name the cluster too.
+# docs/operations/monitoring.md. The label cannot come from the nodes, because a node that is down exports
+# nothing, and its alert must still name the cluster.
 #
-# Nodes are scraped at different moments, and the last sample of a silent node counts until its next scrape has
-# failed: up to 25 s. So a rule that compares nodes waits for a minute.
+# Nodes are scraped at different moments, and the last sample of a silent node stays valid until its next
+# scrape has failed, which takes up to 25 s. Rules that compare nodes therefore wait for a minute.
 groups:
   - name: holdfast
     rules:
@@ -15,10 +15,10 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastclusterdown
-          summary: "No node of cluster {{ $labels.cluster }} answers"
-          action: "Start the nodes again, with their data. A majority of them is enough for writes."
+          summary: "No node of cluster {{ $labels.cluster }} is responding"
+          action: "Start the nodes with their existing data. Writes resume once a majority is up."
       - alert: HoldfastClusterNotScraped
-        # Every other rule is silent without targets.
+        # Without targets, no other rule can fire.
         expr: >-
           group by (cluster) (last_over_time(up{job="holdfast"}[1h]))
           unless group by (cluster) (up{job="holdfast"})
@@ -26,16 +26,16 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastclusternotscraped
-          summary: "Prometheus has no target of cluster {{ $labels.cluster }} any more"
-          action: "Look at its scrape configuration. If the cluster was removed, the alert ends within an hour."
+          summary: "Prometheus no longer has any targets for cluster {{ $labels.cluster }}"
+          action: "Check the scrape configuration. If the cluster was removed, the alert clears within an hour."
       - alert: HoldfastNodeDown
         expr: up{job="holdfast"} == 0
         for: 30s
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastnodedown
-          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} does not answer"
-          action: "One node may be down without loss; a second one stops writes. Look at its log, start it again."
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is not responding"
+          action: "Check the node's log and start it again. The cluster tolerates one failed node, but a second can stop writes."
       - alert: HoldfastNodeKeepsCrashing
         # The node is down between its crashes, often too briefly for HoldfastNodeDown.
         expr: max_over_time(holdfast_recent_crashes[5m]) >= 3
@@ -43,10 +43,11 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastnodekeepscrashing
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has crashed 3 times or more within an hour"
-          action: "holdfast cluster events; read its log before each crash, and the kernel's log for lack of memory."
+          action: "Run holdfast cluster events. Read the node's log before each crash, and check the kernel log for OOM kills."
       - alert: HoldfastShardWithoutLeader
-        # The second part finds shards whose nodes are all down: nobody reports a leader of theirs, not even 0.
-        # A shard has ended if a node answered without it. Followers also prove a leader that is not scraped.
+        # The second part finds shards whose nodes are all down: such a shard has no sample at all, not even 0.
+        # A shard no longer exists if a node that had it was scraped without it. A follower with a quorum proves that
+        # there is a leader, even if the leader is not scraped.
         expr: >-
           sum by (cluster, shard) (holdfast_shard_leading) == 0
           unless max by (cluster, shard) (holdfast_shard_quorum unless on (cluster, instance) up{job="holdfast"} == 0) == 1
@@ -64,11 +65,11 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastshardwithoutleader
-          summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} has no leader: no writes, no linearizable reads"
-          action: "holdfast cluster health; bring a majority of the shard's nodes back."
+          summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} has no leader, so writes and linearizable reads fail"
+          action: "Run holdfast cluster health, and bring a majority of the shard's nodes back."
       - alert: HoldfastShardsUncounted
         # Only leaders report sizes, queues, mirrors and jobs, so the alerts on those are silent without them.
-        # Unlike the rule above, this one needs no sample of the missing nodes, so it outlasts an hour.
+        # Unlike the rule above, this one needs no sample of the missing nodes, so it still fires after an hour.
         expr: >-
           max by (cluster, namespace) (holdfast_namespace_shards)
           - sum by (cluster, namespace) (holdfast_namespace_led_shards) > 0
@@ -76,8 +77,8 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastshardsuncounted
-          summary: "{{ $value }} shards of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} have no leader that is scraped: its size and queues are not known"
-          action: "holdfast cluster health; start the missing nodes, or add them to the scrape job."
+          summary: "{{ $value }} shards of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} have no scraped leader, so the namespace's size and queues are unknown"
+          action: "Run holdfast cluster health. Start the missing nodes, or add them to the scrape job."
       - alert: HoldfastPlacementWithoutMajority
         # Every node reports it, so it also fires when all nodes of the group are down.
         expr: max by (cluster) (holdfast_placement_quorum) == 0
@@ -85,8 +86,8 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastplacementwithoutmajority
-          summary: "The placement group of cluster {{ $labels.cluster }} has no majority: no replica is replaced, no right is revoked"
-          action: "holdfast cluster health; start its nodes. If they are lost for good: holdfast recover plan."
+          summary: "The placement group of cluster {{ $labels.cluster }} has no majority, so replicas cannot be replaced and permissions cannot be revoked"
+          action: "Run holdfast cluster health and start the missing nodes. If they are permanently lost, run holdfast recover plan."
       - alert: HoldfastShardsShortOfReplicas
         expr: max by (cluster) (holdfast_shards_short_of_replicas) > 0
         for: 30m
@@ -94,7 +95,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastshardsshortofreplicas
           summary: "{{ $value }} shards of cluster {{ $labels.cluster }} have fewer replicas than their namespace asks for"
-          action: "holdfast plan explain; add nodes, or lower --replicas of the namespace."
+          action: "Run holdfast plan explain. Add nodes, or lower the namespace's --replicas."
       - alert: HoldfastShardTwoLeaders
         # unless: after a restart of Prometheus, the last samples of a node that is down count for 5 minutes.
         expr: sum by (cluster, shard) (holdfast_shard_leading unless on (cluster, instance) up{job="holdfast"} == 0) > 1
@@ -102,24 +103,24 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastshardtwoleaders
-          summary: "Two nodes say they lead shard {{ $labels.shard }} of cluster {{ $labels.cluster }} for longer than an election takes"
-          action: "holdfast shard show {{ $labels.shard }}; a clean cluster never does this: report it."
+          summary: "Two nodes have claimed to lead shard {{ $labels.shard }} of cluster {{ $labels.cluster }} for longer than an election takes"
+          action: "Run holdfast shard show {{ $labels.shard }}. Unless a node is scraped twice or two clusters share a label, report a bug."
       - alert: HoldfastTwoClusters
         expr: holdfast_other_cluster_nodes > 0
         for: 15s
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfasttwoclusters
-          summary: "Node {{ $labels.instance }} meets a second cluster with the name of {{ $labels.cluster }}: clients may use either"
-          action: "holdfast cluster health names its addresses. Stop the nodes of the cluster that you do not want."
+          summary: "Node {{ $labels.instance }} has met a second cluster with the same name as {{ $labels.cluster }}, and clients may be using either"
+          action: "Run holdfast cluster health to see the other cluster's addresses. Stop the cluster that you do not want to keep."
       - alert: HoldfastReplicaDiffers
-        # last_over_time: the node that has found it may restart.
+        # last_over_time: the node that found the difference may restart.
         expr: min by (cluster, shard, node) (last_over_time(holdfast_replica_differs_at_index[5m]))
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastreplicadiffers
           summary: 'The replica of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} on node {{ $labels.node }} differs from the others at index {{ printf "%.0f" $value }}'
-          action: 'holdfast cluster health names its keys. Follow "A replica differs" in the maintenance guide.'
+          action: 'Run holdfast cluster health to see the affected keys. Follow "A replica differs" in the maintenance guide.'
       - alert: HoldfastReplicasNotCompared
         expr: time() - max by (cluster, shard) (holdfast_replicas_compared_timestamp_seconds) > 6 * 3600
         for: 6h
@@ -127,32 +128,32 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastreplicasnotcompared
           summary: "The replicas of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} have not been compared for hours"
-          action: "holdfast cluster check compares them now, or names the replica that does not answer."
+          action: "Run holdfast cluster check, which compares them now or reports the replica that is not responding."
       - alert: HoldfastReplicaStopped
         expr: holdfast_replicas_stopped > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastreplicastopped
-          summary: "A replica on {{ $labels.instance }} of cluster {{ $labels.cluster }} has stopped, and no restart has cured it"
-          action: "holdfast cluster health names the shard and the cause."
+          summary: "A replica on {{ $labels.instance }} of cluster {{ $labels.cluster }} has stopped, and a restart did not fix it"
+          action: "Run holdfast cluster health to see the shard and the cause."
       - alert: HoldfastMemoryNearlyFull
-        # A node that is full of keys holds itself at about 85 %.
+        # A node that is full of keys keeps its usage at about 85 %.
         expr: holdfast_memory_used_bytes / holdfast_memory_limit_bytes > 0.9
         for: 2m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmemorynearlyfull
           summary: "Over 90 % of the memory available to {{ $labels.instance }} of cluster {{ $labels.cluster }} is used"
-          action: "The node is giving up memory for keys. Look for many watches or connections, or for other processes; raise the limit or add nodes."
+          action: "The node is reducing its memory for keys. Look for many watches or connections, or for other processes. Raise the limit or add nodes."
       - alert: HoldfastMemoryFull
         expr: holdfast_memory_full == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmemoryfull
-          summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} has no memory for more keys: namespaces that never evict refuse to grow"
-          action: "Delete keys, raise the limit or add nodes. holdfast plan explain says why no replica moves away."
+          summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} has no memory for more keys, so namespaces that never evict cannot grow"
+          action: "Delete keys, raise the limit or add nodes. holdfast plan explain shows why no replica is being moved away."
       - alert: HoldfastLeaderChurn
         # A restart of each of five replicas can move the leader twice: away, and back by the planner.
         expr: max by (cluster, shard) (increase(holdfast_shard_leader_changes_total[10m])) > 12
@@ -160,7 +161,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastleaderchurn
           summary: "The leader of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} keeps changing"
-          action: "Look for stalls (holdfast_loop_stall_seconds), slow disks and a lossy network."
+          action: "Look for stalls (holdfast_loop_stall_seconds), slow disks, packet loss and a flapping node."
       - alert: HoldfastReplicaLagging
         expr: holdfast_shard_lag_entries > 10000
         for: 1m
@@ -168,30 +169,30 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastreplicalagging
           summary: "The replica of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} on {{ $labels.instance }} is behind"
-          action: "After a restart, wait. Otherwise give the node a core of its own."
+          action: "If the node has just restarted, wait. Otherwise give it a dedicated core."
       - alert: HoldfastSlowSync
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(holdfast_wal_sync_seconds_bucket[5m]))) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastslowsync
-          summary: "1 % of WAL syncs on {{ $labels.instance }} of cluster {{ $labels.cluster }} take over 50 ms: writes wait for them"
-          action: "holdfast cluster slow; move other writers off its disk, or use a faster one."
+          summary: "1 % of WAL syncs on {{ $labels.instance }} of cluster {{ $labels.cluster }} take over 50 ms, which delays writes"
+          action: "Run holdfast cluster slow. Move other writers off the disk, or use a faster disk."
       - alert: HoldfastDiskFault
-        # A disk that hangs again and again is one alert.
+        # max_over_time: a disk that hangs repeatedly raises a single alert.
         expr: max_over_time(holdfast_disk_fault[2m]) == 1
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastdiskfault
           summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} hangs, or its data directory is gone or read-only"
-          action: "holdfast cluster health names the cause; stop no other node meanwhile."
+          action: "Run holdfast cluster health to see the cause. Do not stop any other node until it is fixed."
       - alert: HoldfastDiskFull
         expr: holdfast_wal_disk_full == 1
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastdiskfull
-          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node refuses writes that add keys"
-          action: "Delete keys or a namespace, or free space; the node goes on by itself."
+          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} is full, so the node refuses writes that add keys"
+          action: "Delete keys or a namespace, or free up space. The node then resumes automatically."
       - alert: HoldfastDiskLow
         expr: holdfast_disk_needed_bytes / holdfast_disk_limit_bytes > 0.8 unless holdfast_wal_disk_full == 1
         for: 2m
@@ -209,8 +210,8 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastshardnearlyfull
-          summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} uses over 90 % of its budget, and soon refuses writes"
-          action: "holdfast shard show {{ $labels.shard }}; delete keys, raise the budget of its namespace, or split it."
+          summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} uses over 90 % of its budget, and will soon refuse writes"
+          action: "Run holdfast shard show {{ $labels.shard }}. Delete keys, raise the namespace's budget, or split the shard."
       - alert: HoldfastNamespaceNearLimit
         # A namespace that evicts is meant to be full.
         expr: >-
@@ -228,15 +229,15 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastnamespacenearlimit
           summary: "Namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} uses over 85 % of its limit on {{ $labels.limit }}"
-          action: "holdfast namespace show {{ $labels.namespace }}; raise the limit, or tell its owner."
+          action: "Run holdfast namespace show {{ $labels.namespace }}. Raise the limit, or contact the namespace's owner."
       - alert: HoldfastNamespaceAtLimit
         expr: sum by (cluster, namespace, limit) (rate(holdfast_namespace_refusals_total{limit!=""}[2m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastnamespaceatlimit
-          summary: "The limit on {{ $labels.limit }} refuses operations of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }}"
-          action: "holdfast namespace show {{ $labels.namespace }}; raise the limit, or tell its owner."
+          summary: "The limit on {{ $labels.limit }} is refusing operations in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }}"
+          action: "Run holdfast namespace show {{ $labels.namespace }}. Raise the limit, or contact the namespace's owner."
       - alert: HoldfastQueueFilling
         expr: max by (cluster, namespace, consumer) (holdfast_queue_fullness) > 0.4
         for: 1m
@@ -244,29 +245,29 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastqueuefilling
           summary: "A queue of consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} is over 40 % full"
-          action: "holdfast namespace show {{ $labels.namespace }}; repair the consumer, or give it a larger queue."
+          action: "Run holdfast namespace show {{ $labels.namespace }}. Fix the consumer, or give it a larger queue."
       - alert: HoldfastQueueNearlyFull
         expr: max by (cluster, namespace, consumer) (holdfast_queue_fullness) > 0.8
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastqueuenearlyfull
-          summary: "A queue of consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} is over 80 % full: soon writes are refused, or it starts over"
-          action: "holdfast namespace show {{ $labels.namespace }}; repair the consumer, or give it a larger queue."
+          summary: "A queue of consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} is over 80 % full. Soon writes will be refused, or the consumer will have to start over"
+          action: "Run holdfast namespace show {{ $labels.namespace }}. Fix the consumer, or give it a larger queue."
       - alert: HoldfastQueueStuck
         expr: max by (cluster, namespace, consumer) (holdfast_queue_oldest_seconds) > 300
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastqueuestuck
           summary: "A change in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has waited over 5 minutes for consumer {{ $labels.consumer }}"
-          action: "holdfast job list; start the consumer, or drop it."
+          action: "Run holdfast job list. Start the consumer, or drop it if it is not needed."
       - alert: HoldfastClockOff
         expr: abs(holdfast_clock_offset_seconds) > 0.5
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastclockoff
-          summary: "The clock of {{ $labels.instance }} of cluster {{ $labels.cluster }} is more than 0.5 s off its peers'"
-          action: "Repair the time synchronization of its host."
+          summary: "The clock of {{ $labels.instance }} of cluster {{ $labels.cluster }} differs from the other nodes' clocks by more than 0.5 s"
+          action: "Repair the time synchronisation (NTP) on the host."
       - alert: HoldfastLoopStalls
         expr: >-
           increase(holdfast_loop_stall_seconds_count[5m])
@@ -275,7 +276,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastloopstalls
           summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} stalls for over 0.5 s: too little CPU, swapping, or a pause of the machine"
-          action: "Give it a core of its own, and stop its host from swapping."
+          action: "Give the node a dedicated core, and stop its host from swapping."
       - alert: HoldfastBackupOld
         # For a daily backup. max: a node that was down or is new has not heard of the latest one.
         expr: time() - (max by (cluster) (holdfast_backup_timestamp_seconds) > 0) > 30 * 3600
@@ -291,7 +292,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastbackupmissing
-          summary: "Cluster {{ $labels.cluster }} has never been backed up as a whole"
+          summary: "Cluster {{ $labels.cluster }} has never had a full backup"
           action: "Schedule holdfast backup create. If the cluster needs no backups, remove this rule."
       - alert: HoldfastCertificateExpiresSoon
         expr: holdfast_tls_expiry_timestamp_seconds - time() < 14 * 86400 >= 2 * 86400
@@ -300,9 +301,9 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastcertificateexpiressoon
           summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
-          action: "holdfast certs renew; install the files. No restart is needed."
+          action: "Run holdfast certs renew and install the new files. No restart is needed."
       - alert: HoldfastCertificateExpiresNow
-        # last_over_time: scrapes fail once it has expired. unless: the target is gone, as is a replaced pod.
+        # last_over_time: scrapes fail after the expiry. unless: ignore targets that are gone, such as a replaced pod.
         expr: >-
           last_over_time(holdfast_tls_expiry_timestamp_seconds[1h]) - time() < 2 * 86400
           unless on (cluster, instance) (last_over_time(up{job="holdfast"}[1h]) unless up{job="holdfast"})
@@ -310,7 +311,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastcertificateexpiresnow
           summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 2 days or has expired"
-          action: "Renew it now: nobody can connect to a node with an expired certificate."
+          action: "Renew it now, because no client can connect to a node with an expired certificate."
       - alert: HoldfastCertificateReloadFailed
         expr: holdfast_tls_reload_failed == 1
         for: 5m
@@ -318,15 +319,15 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastcertificatereloadfailed
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot use its new certificate files"
-          action: "/readyz names the cause. Correct the files before a restart: the node would not start."
+          action: "See /readyz for the cause. Fix the files before you restart the node, or it will fail to start."
       - alert: HoldfastInsecure
         expr: holdfast_insecure == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastinsecure
-          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is open to strangers"
-          action: "Anyone who reaches it can read and change everything. /readyz says why: use TLS, or turn rights on."
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} accepts unauthenticated clients"
+          action: "Anyone who reaches it can read and change everything. See /readyz for the cause, and require TLS or enable access control."
       - alert: HoldfastRightsTurnedOff
         expr: >-
           max by (cluster) (holdfast_auth_enabled) == 0
@@ -335,7 +336,7 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastrightsturnedoff
-          summary: "Cluster {{ $labels.cluster }} had rights within the last day, and has none now"
+          summary: "Access control in cluster {{ $labels.cluster }} was on within the last day, and is now off"
           action: "Every client that can connect may do everything. Run holdfast auth enable, and read the audit logs."
       - alert: HoldfastRightsStale
         expr: holdfast_auth_stale == 1
@@ -344,7 +345,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastrightsstale
           summary: "Revocations do not reach node {{ $labels.instance }} of cluster {{ $labels.cluster }}"
-          action: "It does not hear the placement leader: run holdfast cluster health."
+          action: "The node has lost contact with the placement leader. Run holdfast cluster health."
       - alert: HoldfastTokenExpiresSoon
         expr: min by (cluster, of) (holdfast_token_expiry_timestamp_seconds) - time() < 14 * 86400
         for: 5m
@@ -352,7 +353,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfasttokenexpiressoon
           summary: "A token of the {{ $labels.of }} of cluster {{ $labels.cluster }} expires within 14 days, or has just expired"
-          action: "holdfast token list; extend a signing key, or replace the token and revoke the old one."
+          action: "Run holdfast token list. Extend the signing key, or rotate the token and revoke the old one."
       - alert: HoldfastAuditFailing
         expr: holdfast_audit_failing == 1
         for: 1m
@@ -360,29 +361,29 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastauditfailing
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write its audit log"
-          action: "/readyz names the cause. Do not restart the node: records wait in its memory."
-  # Workers are the scrape job `holdfast-worker`. What to do: docs/operations/workers.md.
+          action: "See /readyz for the cause. Do not restart the node, because unwritten records are held in its memory."
+  # These rules expect workers in the scrape job `holdfast-worker`. See docs/operations/workers.md.
   - name: holdfast-jobs
     rules:
       - alert: HoldfastJobUnheld
-        # From the nodes, so that it fires also if there is no worker at all.
+        # The metric comes from the nodes, so the alert fires even if there is no worker at all.
         expr: max by (cluster, namespace, name) (holdfast_job_unheld{phase="waiting"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjobunheld
-          summary: "No worker holds job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }}"
-          action: "holdfast job list says why. Start a worker that has the job's destination, before its queue is full."
+          summary: "No worker is running job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }}"
+          action: "Run holdfast job list to see why. Start a worker that has the job's destination, before its queue is full."
       - alert: HoldfastJobStopped
         expr: max by (cluster, namespace, name) (holdfast_job_unheld{phase="stopped"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjobstopped
-          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} waits for an operator"
-          action: "holdfast job show names the cause, and the command that helps."
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} has stopped and is waiting for an operator"
+          action: "Run holdfast job show to see the cause and the command that resolves it."
       - alert: HoldfastJobFailing
-        # The first half looks back, because such a job moves between workers. The second finds one that works
+        # The first half looks back, because such a job moves between workers. The second finds a job that works
         # for a moment between its failures.
         expr: >-
           max by (cluster, namespace, name) (max_over_time(holdfast_job_running[1m])) == 0
@@ -392,7 +393,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjobfailing
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} keeps failing"
-          action: "holdfast job show names the cause. The job goes on by itself once that is gone."
+          action: "Run holdfast job show to see the cause. The job resumes automatically once it is fixed."
       - alert: HoldfastJobLagging
         expr: max by (cluster, namespace, name) (holdfast_job_lag_seconds) > 60
         for: 5m
@@ -400,22 +401,22 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjoblagging
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than a minute behind"
-          action: "Its destination or its worker is slower than the writers: compare their load."
+          action: "The job's destination or worker is slower than the writers. Check the load on both."
       - alert: HoldfastRolloutAborted
         expr: max by (cluster, namespace, name) (holdfast_rollout_aborted) == 1
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastrolloutaborted
-          summary: "Rollout {{ $labels.name }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has aborted, and some devices keep its values"
-          action: "holdfast rollout status says why. Then holdfast rollout undo, or holdfast rollout abort to keep the values."
+          summary: "Rollout {{ $labels.name }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has aborted, and some devices still have its values"
+          action: "Run holdfast rollout status to see why. Then run holdfast rollout undo, or holdfast rollout abort to keep the values."
       - alert: HoldfastMirrorBehind
         expr: max by (cluster, namespace) (holdfast_mirror_age_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmirrorbehind
-          summary: "Mirror {{ $labels.namespace }} in cluster {{ $labels.cluster }} is more than a minute behind, or not complete"
-          action: "holdfast mirror status names the cause. A promotion now would lose the changes since then."
+          summary: "Mirror {{ $labels.namespace }} in cluster {{ $labels.cluster }} is more than a minute behind, or is incomplete"
+          action: "Run holdfast mirror status to see the cause. Promoting the mirror now would lose the changes that it lacks."
       - alert: HoldfastMqttCertificateExpiresSoon
         # of: bridge and broker come from workers, devices and replaced from `holdfast certs show --metrics`.
         expr: >-
@@ -426,14 +427,14 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmqttcertificateexpiressoon
           summary: "A certificate for MQTT ({{ $labels.of }}) of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
-          action: "holdfast certs renew in the folder of the broker's CA; install the files."
+          action: "Run holdfast certs renew in the folder of the broker's CA, and install the new files."
       - alert: HoldfastMqttCertificateExpiresNow
         expr: holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 2 * 86400
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmqttcertificateexpiresnow
           summary: "A certificate for MQTT ({{ $labels.of }}) of cluster {{ $labels.cluster }}, or its CA, expires within 2 days or has expired"
-          action: "Renew it now: a device that cannot connect cannot be sent a new one."
+          action: "Renew it now, because you cannot send a new certificate to a device that can no longer connect."
       - alert: HoldfastDeviceExpiryUnknown
         expr: >-
           count by (cluster) (holdfast_mqtt_expiry_timestamp_seconds{of="bridge"})
@@ -442,7 +443,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastdeviceexpiryunknown
-          summary: "Nothing tells when the certificates of the MQTT devices of cluster {{ $labels.cluster }} expire"
+          summary: "The expiry dates of the MQTT device certificates of cluster {{ $labels.cluster }} are not monitored"
           action: "Export holdfast certs show --metrics. If devices have no certificates, or their CA warns you, remove this rule."
       - alert: HoldfastWorkerDown
         expr: up{job="holdfast-worker"} == 0 or holdfast_worker_ready == 0
@@ -451,7 +452,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastworkerdown
           summary: "Worker {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot take jobs"
-          action: "Start it, or read the cause in its /readyz."
+          action: "Start the worker, or see its /readyz for the cause."
       - alert: HoldfastWorkerConfigInvalid
         expr: holdfast_worker_config_valid == 0
         for: 5m
@@ -459,4 +460,4 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastworkerconfiginvalid
           summary: "Worker {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot use its changed configuration"
-          action: "Its log names the cause. Correct the files before a restart: the worker would not start."
+          action: "See the worker's log for the cause. Fix the files before you restart the worker, or it will fail to start."

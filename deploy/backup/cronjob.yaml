@@ -1,4 +1,4 @@
-# A daily backup, with retention: docs/operations/backup.md. Build the image with --build-arg PACKAGES=s3fs, then:
+# A daily backup, with retention (see docs/operations/backup.md). Build the image with --build-arg PACKAGES=s3fs, then:
 #   kubectl create secret generic holdfast-backup-tls --from-file certs/ca.crt,certs/backup.crt,certs/backup.key,backup.secret
 #   kubectl create secret generic holdfast-backup-store --from-env-file store.env
 #   kubectl apply -f deploy/backup/cronjob.yaml

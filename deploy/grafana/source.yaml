@@ -27,7 +27,7 @@ cluster:
       about: Shards of all namespaces.
       query: sum(max by (namespace) (holdfast_namespace_shards))
     Shards without a majority:
-      about: They accept no writes. Those whose nodes are all down count too.
+      about: These shards accept no writes. Shards whose nodes are all down are included.
       query: >-
         clamp_min(sum(max by (namespace) (holdfast_namespace_shards))
         - (sum(max by (shard) (holdfast_shard_quorum)) or vector(0)), 0)
@@ -58,14 +58,14 @@ cluster:
         unit: ops
         empty: No refusals
       Changes of leader:
-        about: In the last 10 minutes, for the shard that had most. Restarts and the planner cause a few.
+        about: In the last 10 minutes, for the shard with the most changes. Restarts and the planner cause a few.
         queries:
           changes: max(increase(holdfast_shard_leader_changes_total[10m]))
         red: 12
         alert: HoldfastLeaderChurn
     Traffic:
       Operations:
-        about: Each counts once, however many nodes forward or replicate it. Each key of a batch is one.
+        about: Each operation counts once, however many nodes forward or replicate it. Each key of a batch is one.
         queries:
           "{{kind}}": sum by (kind) (rate(holdfast_namespace_operations_total[$rate]))
         unit: ops
@@ -91,7 +91,7 @@ cluster:
         queries:
           "{{instance}}": sum by (instance) (holdfast_shard_leading)
       Memory:
-        about: The share of each node's memory limit that is in use. Without a limit of its own, that of its machine.
+        about: The share of each node's memory limit that is in use. A node without its own limit uses its machine's.
         queries:
           "{{instance}}": holdfast_memory_used_bytes / holdfast_memory_limit_bytes
         unit: percentunit
@@ -105,7 +105,7 @@ cluster:
         red: 0.05
         alert: HoldfastSlowSync
       Stalls:
-        about: The share of time by which a node's heartbeats were late. It lacks CPU time, or swaps.
+        about: The share of time by which a node's heartbeats were late. A high value means too little CPU, or swapping.
         queries:
           "{{instance}}": rate(holdfast_loop_stall_seconds_sum[$rate])
         unit: percentunit
@@ -126,7 +126,7 @@ namespace:
       query: sum(rate(holdfast_namespace_operations_total{kind="read"}[$rate]))
       unit: ops
     Writes:
-      about: Each counts once, however many replicas apply it.
+      about: Each write counts once, however many replicas apply it.
       query: sum(rate(holdfast_namespace_operations_total{kind="write"}[$rate]))
       unit: ops
     Hit ratio:
@@ -141,7 +141,7 @@ namespace:
       query: sum(holdfast_namespace_keys) unless on () $uncounted
       empty: not known
     Size:
-      about: Keys and values as they count against a budget, without further replicas.
+      about: Keys and values as they count against a budget, not counting replicas.
       query: sum(holdfast_namespace_bytes) unless on () $uncounted
       empty: not known
       unit: bytes
@@ -151,7 +151,7 @@ namespace:
   rows:
     Traffic:
       Operations:
-        about: Each counts once, however many nodes forward or replicate it.
+        about: Each operation counts once, however many nodes forward or replicate it.
         queries:
           "{{kind}}": sum by (kind) (rate(holdfast_namespace_operations_total[$rate]))
         unit: ops
@@ -163,19 +163,19 @@ namespace:
         unit: Bps
     Content:
       Hits and misses:
-        about: Gets that found their key, and those that did not. `holdfast namespace advise` tells what another budget would do.
+        about: Gets that found their key, and gets that did not. `holdfast namespace advise` estimates what another budget would do.
         queries:
           hits: sum(rate(holdfast_namespace_hits_total[$rate]))
           misses: sum(rate(holdfast_namespace_misses_total[$rate]))
         unit: ops
       Evictions and expiries:
-        about: Keys that had to make room, and keys whose time to live has ended.
+        about: Keys that were evicted to make room, and keys whose TTL has expired.
         queries:
           evictions: sum(rate(holdfast_namespace_evictions_total[$rate]))
           expiries: sum(rate(holdfast_namespace_expiries_total[$rate]))
         unit: ops
       Size and budget:
-        about: What it stores, and what it may store. That is its limit on bytes, or else the sum of the budgets of its shards.
+        about: The namespace's size and its maximum, which is its quota on bytes or else the sum of its shards' budgets.
         queries:
           size: sum(holdfast_namespace_bytes) unless on () $uncounted
           budget: max(holdfast_namespace_limit{limit="bytes"}) or (sum(holdfast_namespace_budget_bytes) unless on () $uncounted)
@@ -183,7 +183,7 @@ namespace:
         alert: HoldfastShardNearlyFull
     Limits:
       Use of limits:
-        about: The share of each limit that is in use. A namespace that evicts is meant to reach those on bytes and keys.
+        about: The share of each limit that is in use. A namespace that evicts is meant to reach its quotas on bytes and keys.
         queries:
           bytes: sum(holdfast_namespace_bytes) / max(holdfast_namespace_limit{limit="bytes"}) unless on () $uncounted
           keys: sum(holdfast_namespace_keys) / max(holdfast_namespace_limit{limit="keys"}) unless on () $uncounted
@@ -213,7 +213,7 @@ fleets:
       empty: not scraped
       alert: HoldfastWorkerDown
     Jobs running:
-      about: Jobs that a worker holds, and that neither start nor retry.
+      about: Jobs that a worker is running, excluding jobs that are starting or retrying.
       query: >-
         max(holdfast_jobs_running)
         or (0 * max(holdfast_namespace_shards) unless on () holdfast_namespace_shards{namespace="holdfast.jobs"})
@@ -282,7 +282,7 @@ fleets:
         empty: No consumers, or not known
         alert: HoldfastQueueStuck
       Fullest queue:
-        about: Of each consumer, over all shards. At 100 % writes are refused, or the consumer starts over.
+        about: How full each consumer's queue is, over all shards. At 100 % writes are refused, or the consumer starts over.
         queries:
           "{{namespace}}/{{consumer}}": max by (namespace, consumer) (holdfast_queue_fullness) unless on (namespace) $uncounted
         unit: percentunit

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Replaces the pods that do not run the StatefulSet's present template, one at a time, and waits for each.
+# Replaces the pods that do not run the StatefulSet's current template, one at a time, and waits for each.
 # It evicts them, so the disruption budget decides: while a pod is not ready, no other one is stopped.
 # It may be interrupted and run again. Variables: NAMESPACE, and WAIT_S, how long to wait for one step.
 set -eu
@@ -11,7 +11,7 @@ pods() {
   kubectl -n "$namespace" get pods -l "app.kubernetes.io/name=holdfast,$1" -o 'jsonpath={.items[*].metadata.name}'
 }
 
-# await WHAT COMMAND...: repeats the command until it succeeds.
+# await WHAT COMMAND...: retries the command until it succeeds.
 await() {
   what=$1 end=$(($(date +%s) + wait_s))
   shift
@@ -29,7 +29,7 @@ await() {
 is_observed() { [ "$(of_set .status.observedGeneration)" = "$generation" ]; }
 is_available() { [ "$(of_set .status.availableReplicas)" = "$replicas" ]; }
 
-# If one pod is not ready, the budget permits only that one.
+# If one pod is not ready, the budget allows evicting only that pod.
 evict_one() {
   for pod in $outdated; do
     refusal=$(echo "{\"apiVersion\": \"policy/v1\", \"kind\": \"Eviction\", \"metadata\": {\"name\": \"$pod\"}}" |

@@ -1,5 +1,5 @@
 # Gives each pod its name. Pods need each other to become ready, so the names must resolve before that.
-# Also the second endpoint of clients: without a majority no pod is ready, but reads of level ANY work.
+# Clients use it as their second endpoint, because without a majority no pod is ready but ANY reads still work.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
     - {name: https, port: 7500}
     - {name: shared, port: 7300, appProtocol: tcp}
 ---
-# Any ready node: the first contact of clients. Also the console: docs/operations/web.md.
+# Leads to any ready node. Clients connect here first, and it serves the console (see docs/operations/web.md).
 apiVersion: v1
 kind: Service
 metadata:

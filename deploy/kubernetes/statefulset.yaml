@@ -9,14 +9,14 @@ spec:
   podManagementPolicy: Parallel  # no pod becomes ready alone
   # With Parallel, a rolling update stops a pod even while another is down. roll.sh replaces the pods instead.
   updateStrategy: {type: OnDelete}
-  minReadySeconds: 10  # the pause of roll.sh after each pod
+  minReadySeconds: 10  # how long roll.sh waits after each pod
   selector:
     matchLabels: {app.kubernetes.io/name: holdfast}
   template:
     metadata:
       labels: {app.kubernetes.io/name: holdfast}
     spec:
-      # On SIGTERM a node hands its leaderships over and then ends.
+      # On SIGTERM a node hands over its leaderships and then exits.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false  # they would add variables named HOLDFAST_*
@@ -42,7 +42,7 @@ spec:
       containers:
         - name: node
           image: holdfast
-          # The volume decides who a pod is. With an empty one it joins as a new node, or waits for `cluster init`.
+          # The volume is the node's identity. With an empty one, it joins as a new node or waits for `cluster init`.
           args:
             - serve
             - --seeds=holdfast-1.$(DOMAIN):7400,holdfast-2.$(DOMAIN):7400,holdfast-3.$(DOMAIN):7400
@@ -78,7 +78,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
-          # Of every process, or roll.sh would stop the next pod too early. Like httpGet, it checks no certificate.
+          # Checks every process, or roll.sh would stop the next pod too early.
+          # Like httpGet, it verifies no certificate.
           readinessProbe:
             exec:
               command:
@@ -96,7 +97,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2
-          # Only after two minutes: restarting a busy node makes the others busier.
+          # Fails only after two minutes, because restarting a busy node makes the others busier.
           livenessProbe:
             httpGet: {path: /healthz, port: https, scheme: HTTPS}
             periodSeconds: 10
