@@ -81,7 +81,7 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
             type=float,
             default=500.0,
             show_default=True,
-            help="Limit for the 99th percentile of latency while a fault leaves a majority up.",
+            help="Limit for the 99th percentile of latency during faults that leave a quorum up.",
         ),
         click.option(
             "--recovery-ms",
@@ -92,8 +92,8 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--operations-min",
             type=click.IntRange(1),
-            help="Operations that must be answered in all, or the run is void. [default: --rate-min times"
-            f" --time; without --rate-min, at least {OPERATIONS_MIN}]",
+            help="Total number of operations that must be answered, or the run is void. [default: --rate-min"
+            f" times --time; without --rate-min, at least {OPERATIONS_MIN}]",
         ),
         click.option(
             "--rate-min",
@@ -110,19 +110,25 @@ def _job_options(function: Callable[..., None]) -> Callable[..., None]:
     """--seed, --program, --worker-program, --out."""
     for option in (
         click.option(
-            "--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]"
+            "--out",
+            type=click.Path(path_type=Path),
+            help="A new folder for the results. [default: chaos-runs/TIME]",
         ),
         click.option(
-            "--worker-program", default="holdfast.cli", help="Runs a worker: the arguments after `python -m`."
+            "--worker-program",
+            default="holdfast.cli",
+            help="The program that runs a worker, as the arguments after `python -m`.",
         ),
         click.option(
-            "--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`."
+            "--program",
+            default="holdfast_node",
+            help="The program that runs a node, as the arguments after `python -m`.",
         ),
         click.option(
             "--seed",
             type=int,
             default=lambda: time.time_ns() % 1_000_000,
-            help="For requests and faults. [default: from the clock]",
+            help="Random seed for requests and faults. [default: from the clock]",
         ),
     ):
         function = option(function)
@@ -153,28 +159,32 @@ def root() -> None:
 @click.option(
     "--nemesis",
     default="",
-    help="The kinds of faults to inject, with commas; see `list`. `all` leaves out freeze, and those that"
+    help="Comma-separated kinds of faults to inject; see `list`. `all` excludes freeze, and the faults that"
     " need --hosts or --release. [default: none]",
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="In the cluster.")
+@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
 @click.option(
     "--time",
     "seconds",
     type=click.FloatRange(8),
     default=60.0,
     show_default=True,
-    help="Seconds of load for which faults are planned. Healing and --rest prolong it; starting the nodes,"
-    " final reads and checking come on top.",
+    help="Seconds of load for which faults are planned. Healing and --rest extend the run, and node startup,"
+    " final reads and checking take additional time.",
 )
 @click.option(
     "--rate",
     type=click.FloatRange(1),
     default=600.0,
     show_default=True,
-    help="Requests per second of all clients together.",
+    help="Requests per second, for all clients together.",
 )
 @click.option(
-    "--clients", type=click.IntRange(1), default=12, show_default=True, help="Each has its own session."
+    "--clients",
+    type=click.IntRange(1),
+    default=12,
+    show_default=True,
+    help="Number of clients, each with its own session.",
 )
 @click.option(
     "--in-flight",
@@ -184,7 +194,7 @@ def root() -> None:
     help="Concurrent operations per client.",
 )
 @click.option("--hands", type=click.IntRange(1), hidden=True, help="The earlier name of --in-flight.")
-@click.option("--seed", type=int, help="For requests and faults. [default: from the clock]")
+@click.option("--seed", type=int, help="Random seed for requests and faults. [default: from the clock]")
 @click.option(
     "--interval",
     type=click.FloatRange(0.5),
@@ -193,14 +203,18 @@ def root() -> None:
     help="Average seconds between the starts of two faults.",
 )
 @click.option(
-    "--side-by-side", type=click.IntRange(1), default=1, show_default=True, help="Faults that may overlap."
+    "--side-by-side",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Number of faults that may overlap.",
 )
 @click.option(
     "--rest",
     type=float,
     default=2.5,
     show_default=True,
-    help="Seconds to wait before a fault that overlaps no other, so that recovery can be seen.",
+    help="Seconds to wait before a fault that overlaps no other, so that recovery can be observed.",
 )
 @_limit_options
 @click.option("--in-order", is_flag=True, help="Inject each fault of --nemesis once, in that order.")
@@ -209,16 +223,16 @@ def root() -> None:
     type=click.FloatRange(0.1),
     default=RunOptions().deadline,
     show_default=True,
-    help="Seconds for each call.",
+    help="Deadline for each call, in seconds.",
 )
-@click.option("--no-errors", is_flag=True, help="A failed call makes the run invalid.")
+@click.option("--no-errors", is_flag=True, help="Make the run invalid if any call fails.")
 @click.option(
     "--unary", is_flag=True, help="Clients use generated stubs instead of the SDK. Ignores --p99-ms."
 )
 @click.option(
     "--max-mib",
     type=click.IntRange(1),
-    help="Run under the default eviction policy and this limit on bytes. An evicted key counts as lost.",
+    help="Run with the default eviction policy and this size limit. An evicted key counts as lost.",
 )
 @_LEASES
 @click.option(
@@ -232,15 +246,19 @@ def root() -> None:
     "--release",
     default="",
     metavar="VERSION",
-    help=f"The nodes start with this program: {', '.join(releases.COMMITS)}, latest, or a commit.",
+    help=f"The release that the nodes start with: {', '.join(releases.COMMITS)}, latest, or a commit.",
 )
-@click.option("--program", default="", help="Runs a node: the arguments after `python -m`.")
+@click.option(
+    "--program", default="", help="The program that runs a node, as the arguments after `python -m`."
+)
 @click.option(
     "--scenario",
     type=click.Choice(sorted(SCENARIOS)),
-    help="A series of runs that share --time, instead of --workload and --nemesis; see `list`.",
+    help="Run a series of runs that share --time, instead of --workload and --nemesis; see `list`.",
 )
-@click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
+@click.option(
+    "--out", type=click.Path(path_type=Path), help="A new folder for the results. [default: chaos-runs/TIME]"
+)
 def run_command(
     out: Path | None,
     nemesis: str,
@@ -254,13 +272,13 @@ def run_command(
 
     \b
     Examples:
-      # Kill the leader again and again for a minute
+      # Kill the leader repeatedly for a minute
       python -m holdfast_chaos run --workload register --nemesis kill-leader
-      # Every kind of fault in turn, with several workloads, for ten minutes
+      # Inject every kind of fault in turn, with several workloads, for ten minutes
       python -m holdfast_chaos run --scenario all --time 600
-      # On three hosts with TLS, no caller notices a new CA or a new address
+      # On three hosts with TLS, check that no caller notices a new CA or a new address
       python -m holdfast_chaos run --hosts --nemesis replace-ca,move-node --no-errors
-      # Your own build of a node, on five nodes
+      # Test your own build of a node, on five nodes
       python -m holdfast_chaos run --nemesis kill-all --nodes 5 --program "my_node_module"
     """  # noqa: D301 - \b is click's, not Python's
     seed = time.time_ns() % 1_000_000 if seed is None else seed
@@ -378,23 +396,27 @@ def _wrapped(text: str, indent: int = 0) -> str:
     "--results",
     type=click.Path(path_type=Path, dir_okay=False),
     required=True,
-    help="Gets a line of JSON for each run; a campaign continues after its last line.",
+    help="File that gets one line of JSON for each run. A campaign resumes after its last line.",
 )
 @click.option(
     "--minutes",
     type=click.FloatRange(0),
     default=60.0,
     show_default=True,
-    help="Start no run after this time; 0: only summarize the results file.",
+    help="Do not start new runs after this time. 0 only summarizes the results file.",
 )
-@click.option("--first-seed", type=int, default=1, show_default=True, help="For a new campaign.")
+@click.option(
+    "--first-seed", type=int, default=1, show_default=True, help="The first seed of a new campaign."
+)
 @click.option(
     "--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Requests per second."
 )
 @_limit_options
 @_LEASES
-@click.option("--commit", default="", help="Recorded in each line. [default: from git]")
-@click.option("--keep", type=click.Path(path_type=Path), help="Keeps runs that are not valid in this folder.")
+@click.option("--commit", default="", help="The commit to record in each line. [default: from git]")
+@click.option(
+    "--keep", type=click.Path(path_type=Path), help="Folder in which to keep the runs that are not valid."
+)
 def campaign_command(
     results: Path, minutes: float, first_seed: int, commit: str, keep: Path | None, **facts: Any
 ) -> None:
@@ -402,7 +424,7 @@ def campaign_command(
 
     \b
     Examples:
-      # An hour; repeat the command to continue
+      # Run for an hour; run the command again to continue
       python -m holdfast_chaos campaign --results campaign.jsonl --minutes 60
     """  # noqa: D301 - \b is click's, not Python's
     end = time.monotonic() + 60 * minutes
@@ -438,17 +460,22 @@ def campaign_command(
     type=click.Path(path_type=Path, file_okay=False),
     default="chaos-runs/recover",
     show_default=True,
-    help="Gets results.jsonl, and the files of runs that are not valid. Seeds with a result are skipped.",
+    help="Folder for results.jsonl and for the files of runs that are not valid. Seeds that already have a"
+    " result are skipped.",
 )
-@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
+@click.option(
+    "--program",
+    default="holdfast_node",
+    help="The program that runs a node, as the arguments after `python -m`.",
+)
 def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> None:
     """Destroys a majority under load, recovers the cluster, and checks what its clients observed.
 
     \b
     Examples:
-      # Fifty seeds; repeat the command to continue
+      # Run fifty seeds; run the command again to continue
       python -m holdfast_chaos recover --seeds 50
-      # One seed again
+      # Rerun one seed
       python -m holdfast_chaos recover --first-seed 7 --seeds 1 --out chaos-runs/again
     """  # noqa: D301 - \b is click's, not Python's
     results, commit = out / "results.jsonl", _commit()
@@ -472,7 +499,9 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
 
 
 @root.command("write-behind")
-@click.option("--faults", type=click.IntRange(1), default=100, show_default=True, help="Kills and pauses.")
+@click.option(
+    "--faults", type=click.IntRange(1), default=100, show_default=True, help="Number of kills and pauses."
+)
 @click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Writes per second.")
 @_job_options
 def write_behind_command(
@@ -482,9 +511,9 @@ def write_behind_command(
 
     \b
     Examples:
-      # A hundred faults
+      # Inject a hundred faults
       python -m holdfast_chaos write-behind
-      # With a planted bug in the nodes
+      # Run with a planted bug in the nodes
       python -m holdfast_chaos write-behind --faults 20 --program "tests.planted NAME holdfast_node"
     """  # noqa: D301 - \b is click's, not Python's
     try:  # only this verb needs the examples and a database driver
@@ -516,10 +545,10 @@ def write_behind_command(
     type=click.FloatRange(1),
     default=20.0,
     show_default=True,
-    help="Seconds in which the mirror's lag is measured. The failover and the way back come on top.",
+    help="How many seconds to measure the mirror's lag. The failover and failback take additional time.",
 )
 @click.option(
-    "--rate", type=click.FloatRange(10), default=_LIMITS.rate, show_default=True, help="Writes a second."
+    "--rate", type=click.FloatRange(10), default=_LIMITS.rate, show_default=True, help="Writes per second."
 )
 @click.option(
     "--delay-ms",
@@ -528,18 +557,22 @@ def write_behind_command(
     show_default=True,
     help="Network delay between the regions, each way.",
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="In each region.")
+@click.option(
+    "--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes in each region."
+)
 @click.option("--wipe", is_flag=True, help="The lost region also loses its disks.")
-@click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but no time or rate.")
-@click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
+@click.option("--patient", is_flag=True, help="For a busy machine: check the data, but not times or rates.")
+@click.option(
+    "--out", type=click.Path(path_type=Path), help="A new folder for the results. [default: chaos-runs/TIME]"
+)
 def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
-    """Mirrors one region to another, loses the first, and goes through the runbook. Needs root.
+    """Mirrors one region to another, takes the first down, and follows the failover runbook. Needs root.
 
     \b
     Examples:
-      # 2000 writes a second, and 50 ms each way
+      # Run 2000 writes per second, with a delay of 50 ms each way
       python -m holdfast_chaos regions
-      # Further apart; the lost region is built anew
+      # Use a longer delay, and rebuild the lost region from scratch
       python -m holdfast_chaos regions --delay-ms 150 --wipe
     """  # noqa: D301 - \b is click's, not Python's
     folder, options = _new_folder(out), regions_run.Options(**facts)
@@ -557,21 +590,25 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
 
 @root.command("rollout")
 @click.option(
-    "--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Devices in the bad rollout."
+    "--bad",
+    type=click.IntRange(500),
+    default=10_000,
+    show_default=True,
+    help="Number of devices in the bad rollout.",
 )
 @click.option(
     "--good",
     type=click.IntRange(100),
     default=100_000,
     show_default=True,
-    help="Devices in the good rollout.",
+    help="Number of devices in the good rollout.",
 )
 @click.option(
     "--kills",
     type=click.IntRange(2),
     default=6,
     show_default=True,
-    help="Processes killed during the good rollout.",
+    help="Number of processes to kill during the good rollout.",
 )
 @_job_options
 def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
@@ -579,9 +616,9 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
 
     \b
     Examples:
-      # 10 000 and 100 000 devices
+      # Run with 10 000 and 100 000 devices
       python -m holdfast_chaos rollout
-      # Smaller, with a planted bug in the workers
+      # Run with fewer devices, and a planted bug in the workers
       python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast.cli"
     """  # noqa: D301 - \b is click's, not Python's
     folder = _new_folder(out)
@@ -593,12 +630,15 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
 @click.option("--devices", type=click.IntRange(50, 10_000), default=1000, show_default=True)
 @click.option(
     "--time", "seconds", type=click.FloatRange(0, mqtt_run.ROUND_S), default=mqtt_run.ROUND_S,
-    show_default=True, help="Seconds in which deltas are timed. The restarts come on top.",
+    show_default=True,
+    help="How many seconds to measure the latency of deltas. The restarts take additional time.",
 )  # fmt: skip
-@click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but not the time.")
+@click.option("--patient", is_flag=True, help="For a busy machine: check the data, but not the latency.")
 @_job_options
 def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
-    """Times the deltas of MQTT devices, then restarts broker, bridge and nodes. No change may be missed.
+    """Measures how fast deltas reach MQTT devices, and checks that restarts lose no change.
+
+    It restarts the broker, the bridge and the nodes.
 
     \b
     Examples:
@@ -624,29 +664,35 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
 @click.option(
     "--log",
     type=click.Choice(["shown", "hidden"]),
-    help="Whether the bridge gets the broker's log. [default: each for some seeds]",
+    help="Whether the bridge receives the broker's log. [default: varies with the seed]",
 )
 @click.option(
     "--out",
     type=click.Path(path_type=Path, file_okay=False),
     default="chaos-runs/zoo",
     show_default=True,
-    help="Gets results.jsonl and the logs. Seeds with a result are skipped.",
+    help="Folder for results.jsonl and the logs. Seeds that already have a result are skipped.",
 )
-@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
 @click.option(
-    "--worker-program", default="holdfast.cli", help="Runs a worker: the arguments after `python -m`."
+    "--program",
+    default="holdfast_node",
+    help="The program that runs a node, as the arguments after `python -m`.",
+)
+@click.option(
+    "--worker-program",
+    default="holdfast.cli",
+    help="The program that runs a worker, as the arguments after `python -m`.",
 )
 def zoo_command(
     seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
 ) -> None:
-    """Checks the verdicts of rollouts against what MQTT firmware of many kinds really runs.
+    """Checks the verdicts of rollouts against the settings that many kinds of MQTT firmware really run.
 
     \b
     Examples:
-      # 200 seeds; repeat the command to continue
+      # Run 200 seeds; run the command again to continue
       python -m holdfast_chaos zoo
-      # One seed again
+      # Rerun one seed
       python -m holdfast_chaos zoo --first-seed 7 --seeds 1 --out chaos-runs/again
     """  # noqa: D301 - \b is click's, not Python's
     if mosquitto.PROGRAM is None:
@@ -779,9 +825,11 @@ def list_command() -> None:
     type=click.IntRange(1),
     default=STEPS_MAX,
     show_default=True,
-    help="Maximum steps of the search for each key.",
+    help="Maximum number of search steps for each key.",
 )
-@click.option("--seconds", type=click.FloatRange(0), help="Limit for all searches together. [default: none]")
+@click.option(
+    "--seconds", type=click.FloatRange(0), help="Timeout for all searches together. [default: none]"
+)
 def check(file: Path, output: str, steps: int, seconds: float | None) -> None:
     """Checks a saved record again.
 
@@ -789,7 +837,7 @@ def check(file: Path, output: str, steps: int, seconds: float | None) -> None:
     Examples:
       # Print the result as text
       python -m holdfast_chaos check record.jsonl
-      # As JSON, with a larger budget for keys that were left unknown
+      # Print JSON, and allow more steps for keys whose result was unknown
       python -m holdfast_chaos check record.jsonl -o json --steps 50000000
     """  # noqa: D301 - \b is click's, not Python's
     until = None if seconds is None else time.monotonic() + seconds

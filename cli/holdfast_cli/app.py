@@ -66,8 +66,8 @@ $ holdfast shard list
 GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
     "For everybody": {
         "dev": (dev, "Runs a local cluster, until Ctrl-C or for one command."),
-        "context": (context, "Manages contexts: names for clusters."),
-        "shell": (shell, "Runs commands at a prompt, over one connection."),
+        "context": (context, "Manages contexts: saved connection settings for clusters."),
+        "shell": (shell, "Runs commands interactively, over one connection."),
         "completion": (completion, "Prints the completion script for a shell."),
     },
     "For application developers": {
@@ -75,44 +75,44 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
         "put": (keys, "Writes a key."),
         "del": (delete, "Deletes a key or a range of keys."),
         "cas": (keys, "Writes a key if its revision matches (compare-and-set)."),
-        "incr": (keys, "Adds to a number and prints the result."),
-        "touch": (keys, "Changes the time to live of a key."),
+        "incr": (keys, "Increments a counter and prints the result."),
+        "touch": (keys, "Changes the TTL (time to live) of a key."),
         "scan": (scan, "Lists keys in order, with their values."),
         "txn": (txn, "Runs a transaction described in a JSON file."),
         "watch": (watch, "Prints changes to keys as they happen."),
-        "history": (history, "Shows who changed a key, when, and from what to what."),
-        "load": (load, "Writes the keys of a file or of a running Redis."),
-        "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
+        "history": (history, "Shows who changed a key, when, and its old and new values."),
+        "load": (load, "Loads keys from a file or from a running Redis."),
+        "warm": (warm, "Warms the cache from a database, a file or a cluster."),
         "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
-        "consumer": (consumer, "Keeps the changes of a namespace until they are confirmed."),
+        "consumer": (consumer, "Manages consumers and reads their change queues."),
         "write-behind": (write_behind, "Stores keys in a database table, in the background."),
         "bench": (bench, "Measures the throughput and latency of the cluster."),
     },
     "For fleet operators": {
-        "device": (device, "Shows and changes the documents of devices."),
+        "device": (device, "Shows and changes device settings."),
         "rollout": (rollout, "Changes the settings of many devices in stages."),
-        "mqtt": (mqtt, "Serves devices at an MQTT broker, with AWS's shadow topics."),
-        "simulate-devices": (simulate, "Runs devices that sync, watch, report, fail and return."),
+        "mqtt": (mqtt, "Bridges devices to an MQTT broker, with AWS shadow topics."),
+        "simulate-devices": (simulate, "Simulates a fleet of devices."),
     },
     "For cluster operators": {
-        "serve": (serve, "Runs a node, or several, until SIGTERM or Ctrl-C."),
-        "cluster": (cluster, "Shows and checks the whole cluster."),
+        "serve": (serve, "Runs one or more nodes until SIGTERM or Ctrl-C."),
+        "cluster": (cluster, "Sets up, inspects and checks the cluster."),
         "node": (node, "Lists and changes the nodes of the cluster."),
         "namespace": (namespace, "Manages namespaces and their policies."),
-        "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
-        "plan": (plan, "Follows splits, merges and moves, and controls the planner."),
+        "shard": (shard, "Lists, splits, merges and moves shards."),
+        "plan": (plan, "Tracks splits, merges and moves; controls the planner."),
         "worker": (worker, "Runs jobs, such as write-behind, until SIGTERM or Ctrl-C."),
-        "job": (job, "Lists, pauses and deletes the jobs of workers."),
-        "backup": (backup, "Creates, checks and restores backups."),
-        "mirror": (mirror, "Keeps a copy of namespaces of another region."),
-        "recover": (recover, "Revives a cluster that has lost a majority for good."),
+        "job": (job, "Lists, pauses and deletes the jobs that workers run."),
+        "backup": (backup, "Creates, verifies and restores backups."),
+        "mirror": (mirror, "Mirrors namespaces from a cluster in another region."),
+        "recover": (recover, "Recovers a cluster that has permanently lost its quorum."),
         "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
     },
     "For security administrators": {
-        "certs": (certs, "Makes and revokes certificates for TLS."),
-        "auth": (auth, "Turns rights on, and shows who you are."),
+        "certs": (certs, "Issues and revokes TLS certificates."),
+        "auth": (auth, "Turns access control on or off, and shows who you are."),
         "user": (user, "Manages users and their roles."),
-        "role": (role, "Manages roles and their rights."),
+        "role": (role, "Manages roles and their permissions (RBAC)."),
         "token": (token, "Manages API tokens."),
     },
 }
@@ -198,10 +198,10 @@ def _print_version(ctx: click.Context, _option: click.Parameter, asked: bool) ->
 )  # fmt: skip
 @cluster_options
 def root() -> None:
-    """Reads, writes and operates a Holdfast cluster.
+    """Reads and writes keys in a Holdfast cluster, and operates the cluster.
 
-    Results go to stdout, everything else to stderr. Keys and values are text; write base64:... for other
-    bytes.
+    Results go to stdout, and everything else goes to stderr. Keys and values are text; write binary data as
+    base64:...
     """
 
 

@@ -223,7 +223,7 @@ class Options:
 
     @staticmethod
     def of_cluster(name: str) -> Options:
-        """Those of a second cluster, by its context or endpoints. It gets no credentials of the first."""
+        """Options for a second cluster, by context or endpoints, without the first one's credentials."""
         options, field = Options(), "endpoints" if ":" in name else "context"
         options.given, options.typed = {field: name}, {field}
         return options
@@ -290,13 +290,16 @@ def tls_options(function: Function) -> Function:
     """--tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file."""
     function = click.option(
         "--token-file", metavar="FILE", expose_value=False, callback=_store_as("token_file"),
-        help="File with your API token. Or set HOLDFAST_TOKEN.",
+        help="File with your API token. You can set HOLDFAST_TOKEN instead.",
     )(function)  # fmt: skip
     texts = {
-        "server_name": ("NAME", "Name in the nodes' certificates, if not their host."),
-        "key": ("FILE", "Key of the client certificate."),
-        "cert": ("FILE", "Client certificate."),
-        "ca": ("FILE", "Use TLS, and trust these CAs."),
+        "server_name": (
+            "NAME",
+            "Host name to expect in the nodes' certificates, if it differs from the endpoint.",
+        ),
+        "key": ("FILE", "Private key of the client certificate."),
+        "cert": ("FILE", "Client certificate, for mTLS."),
+        "ca": ("FILE", "Use TLS, and trust the CAs in this file."),
     }
     for field, (metavar, text) in texts.items():
         function = click.option(
@@ -311,7 +314,7 @@ def endpoints_option(function: Function) -> Function:
     function = tls_options(function)
     function = click.option(
         "--timeout", type=SECONDS, expose_value=False, callback=_store_as("timeout_s"), is_eager=True,
-        help="Time limit for an operation, such as 500ms or 5s. Default: 5s.",
+        help="Timeout for each operation, such as 500ms or 5s. Default: 5s.",
     )(function)  # fmt: skip
     function = click.option(
         "--context", metavar="NAME", envvar="HOLDFAST_CONTEXT", expose_value=False,
@@ -323,7 +326,7 @@ def endpoints_option(function: Function) -> Function:
         "--endpoints", metavar="HOST:PORT[,...]", envvar="HOLDFAST_ENDPOINTS", expose_value=False,
         callback=_store_as("endpoints"), is_eager=True,
         help="Addresses of one or more nodes of the cluster. Environment variable: HOLDFAST_ENDPOINTS."
-        f" Default: those of the current context, or {DEFAULT_ENDPOINT}.",
+        f" Default: the current context's endpoints, or {DEFAULT_ENDPOINT}.",
     )(function)  # fmt: skip
 
 
@@ -335,7 +338,7 @@ def namespace_option(function: Function) -> Function:
     """-n."""
     return click.option(
         "-n", "--namespace", callback=_namespace_or_default,
-        help=f"Namespace of the keys. Default: that of the context, or {DEFAULT_NAMESPACE!r}.",
+        help=f"Namespace of the keys. Default: the context's namespace, or {DEFAULT_NAMESPACE!r}.",
     )(function)  # fmt: skip
 
 
@@ -347,7 +350,7 @@ def cluster_options(function: Function) -> Function:
 def dry_run_option(function: Function) -> Function:
     """--dry-run."""
     return click.option(
-        "--dry-run", is_flag=True, help="Show what the command would do, and change nothing."
+        "--dry-run", is_flag=True, help="Show what the command would do, without changing anything."
     )(function)  # fmt: skip
 
 

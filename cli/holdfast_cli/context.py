@@ -16,25 +16,25 @@ from holdfast_cli.output import Columns, Fields, print_json, print_result, print
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
-# Name a cluster, and use it in every command from now on
+# Save a cluster under a name, and use it in every command from now on
 $ holdfast context add prod --endpoints 10.0.0.1:7400,10.0.0.2:7400
 $ holdfast context use prod
 
-# Use another one for a single command
+# Use another cluster for a single command
 $ holdfast --context staging cluster status
 """
 
 _ADD = """
-# Name a cluster; the first context is used at once
+# Save a cluster under a name; the first context becomes the current one
 $ holdfast context add prod --endpoints 10.0.0.1:7400,10.0.0.2:7400
 
-# With a namespace for commands without -n, and more time
+# Set a default namespace and a longer timeout
 $ holdfast context add fleet --endpoints 10.0.0.1:7400 --namespace devices --timeout 10s
 
-# With TLS
+# Connect with TLS
 $ holdfast context add prod --endpoints cache-1:7400 --tls-ca ca.crt --tls-cert me.crt --tls-key me.key
 
-# Change it
+# Change an existing context
 $ holdfast context add fleet --endpoints 10.0.0.7:7400 --replace
 """
 
@@ -44,7 +44,7 @@ $ holdfast context list
 """
 
 _USE = """
-# Use prod in every command that names no other cluster
+# Use prod in every command that does not specify another cluster
 $ holdfast context use prod
 """
 
@@ -57,7 +57,7 @@ $ holdfast context show prod -o json | jq -r .endpoints
 """
 
 _REMOVE = """
-# Forget the name; the cluster itself is not touched
+# Remove the context; the cluster itself is not affected
 $ holdfast context remove staging
 """
 
@@ -69,7 +69,7 @@ $ holdfast context rename prod eu-prod
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "context", "Manages contexts: names for clusters.", EXAMPLES)
+    group = noun(root, "context", "Manages contexts: saved connection settings for clusters.", EXAMPLES)
     verb(group, "add", _ADD)(add)
     verb(group, "list", _LIST)(list_contexts)
     verb(group, "use", _USE)(use)
@@ -102,19 +102,21 @@ def _note_environment(options: Options) -> None:
 
 @click.argument("name", callback=_new_name)
 @click.option(
-    "--endpoints", "nodes", metavar="HOST:PORT[,...]", required=True, help="Addresses of its nodes."
+    "--endpoints", "nodes", metavar="HOST:PORT[,...]", required=True, help="Addresses of the cluster's nodes."
 )
-@click.option("-n", "--namespace", help="Namespace of commands without -n.")
-@click.option("--timeout", metavar="DURATION", help="Time limit of commands without --timeout, such as 10s.")
+@click.option("-n", "--namespace", help="Default namespace, for commands without -n.")
+@click.option(
+    "--timeout", metavar="DURATION", help="Default timeout, for commands without --timeout, such as 10s."
+)
 @tls_options
-@click.option("--replace", is_flag=True, help="Replace the context of this name.")
+@click.option("--replace", is_flag=True, help="Replace the context if it already exists.")
 @output_option
 def add(
     options: Options, name: str, nodes: str, namespace: str | None, timeout: str | None, replace: bool
 ) -> None:
-    """Names a cluster.
+    """Saves the connection settings for a cluster under a name.
 
-    It is stored in ~/.config/holdfast/config.toml, or in the file that HOLDFAST_CONFIG names.
+    Contexts are stored in ~/.config/holdfast/config.toml, or in the file given by HOLDFAST_CONFIG.
     """
     from holdfast._shared.network.endpoints import find_credentials, parse_endpoints  # loads gRPC
 
@@ -137,8 +139,8 @@ def add(
     for field, value in wanted.items():
         if value and has_secret(value):
             raise click.UsageError(
-                f"{field} contains a secret, and a context stores none: save a token in a file, and give"
-                " --token-file FILE"
+                f"{field} contains a secret, and contexts do not store secrets: save a token in a file, and"
+                " give --token-file FILE"
             )
     with context_file.changing() as document:
         tables = document.setdefault("contexts", {})
@@ -194,11 +196,11 @@ def list_contexts(options: Options) -> None:
 @click.argument("name", shell_complete=complete_context)
 @output_option
 def use(options: Options, name: str) -> None:
-    """Uses a context in all commands that name no other cluster."""
+    """Sets the current context, which commands use unless they specify another cluster."""
     context_file.read().get(name)
     with context_file.changing() as document:
         document["current"] = name
-    _print(options, name, f"context {name} is chosen")
+    _print(options, name, f"context {name} is now the current one")
 
 
 @click.argument("name", required=False, shell_complete=complete_context)
@@ -220,7 +222,7 @@ def show(options: Options, name: str | None) -> None:
 @click.argument("name", shell_complete=complete_context)
 @output_option
 def remove(options: Options, name: str) -> None:
-    """Forgets a context. The cluster is not touched."""
+    """Removes a context. The cluster is not affected."""
     known = context_file.read()
     found = known.get(name)
     with context_file.changing() as document:
@@ -245,4 +247,4 @@ def rename(options: Options, name: str, new_name: str) -> None:
         document["contexts"][new_name] = document["contexts"].pop(name)
         if document.get("current") == name:
             document["current"] = new_name
-    _print(options, new_name, f"context {name} is called {new_name}")
+    _print(options, new_name, f"context {name} is renamed to {new_name}")

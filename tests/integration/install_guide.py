@@ -171,7 +171,7 @@ def play(machines: Machines) -> dict[str, object]:
         machines.json("holdfast cluster init")["founded"],
     ]
     wrong = "/opt/holdfast/bin/holdfast node install ../cache-2/cache-2.tar 2>&1 || true"
-    assert "take the file of this host" in machines.run(wrong, three[0])
+    assert "use the file for this host" in machines.run(wrong, three[0])
     machines.run("chmod 644 /etc/holdfast/node.key", three[0])
     assert machines.json(install[1][1][-1], three[0])["changes"] == ["/etc/holdfast/node.key"]
     before = {node["id"]: node["address"] for node in machines.json("holdfast node list")}

@@ -138,7 +138,7 @@ SCENES = {
         "node": (lambda s: s.node(s.third, "standing", "memory_full"), ["cordoned", False]),
         "metric": (lambda s: s.metric("queue_keys"), KEYS),
         "health": (Site.health, (0, True, set())),
-        "health as text": (lambda s: "2 without the replicas" in s.run("cluster health").stdout, True),
+        "health as text": (lambda s: "2 with too few replicas" in s.run("cluster health").stdout, True),
     },
     Site.lose_a_node: {
         "consumer without a leader": (lambda s: s.waiting("far"), None),

@@ -282,7 +282,7 @@ def test_the_sdk_counts_once_under_chaos_and_the_faults_are_listed(runs):
     assert end.returncode == 0, end.stderr
     faults = re.findall(r"(?m)^  \d\d:\d\d:\d\d\.\d{3}  \+[\d.]+ s  (\w+)", end.stderr)
     assert {"killed", "paused", "split"} <= set(faults), end.stderr
-    assert "--seed 8 plans the same again" in end.stderr
+    assert "--seed 8 plans the same faults again" in end.stderr
     runs.check_nothing_is_left()
 
 
@@ -300,7 +300,7 @@ def test_chaos_exposes_a_retry_without_an_idempotency_key(runs):
         (["--", "no-such-program"], 127, "there is no program 'no-such-program'"),
         (["--chaos", "--nodes", "2", "--", "true"], 2, "--chaos needs at least 3 nodes, not 2"),
         (["--"], 2, "there is no command after --"),
-        (["--seed", "1", "--", "true"], 2, "--seed plans the faults of --chaos"),
+        (["--seed", "1", "--", "true"], 2, "--seed only applies to --chaos"),
     ],
 )
 def test_a_run_that_cannot_work_is_refused_before_any_node_starts(words, status, text, runs):

@@ -310,7 +310,7 @@ def test_a_cluster_is_read_whole_or_not_at_all(start):
 
     assert "serves only 8001 of 16384 slots" in partial.stderr
     assert stored == {"a": ("2", 0), "b": ("1", 0)}
-    assert (nothing, "moves slots" in moving.stderr) == ({}, True)
+    assert (nothing, "is moving slots" in moving.stderr) == ({}, True)
 
 
 def test_a_field_does_not_outlive_its_deadline(start):

@@ -181,7 +181,7 @@ def test_the_broker_refuses_what_is_revoked_by_name_or_file(cluster, tmp_path):
         cluster.run(f"certs revoke {line}")
     assert "certs crl" in said(cluster, f"certs revoke {filed}")
     assert let_in(named, filed, plain, good) == [False, False, False, True]
-    assert "has no certificate of device" in said(cluster, write)
+    assert "has no certificate for device" in said(cluster, write)
 
     for suffix in (".crt", ".key"):
         (tmp_path / f"old{suffix}").write_bytes(Path(named).with_suffix(suffix).read_bytes())
@@ -206,7 +206,7 @@ def test_the_list_locks_nobody_out_while_the_ca_is_replaced(cluster, tmp_path):
     cluster.run("certs revoke --device late")
     assert f"still accepts {late}" in said(cluster, write, 1)
     assert "would refuse all" in said(cluster, f"certs crl {tmp_path}/other.pem --dir {folder}", 1)
-    assert "no revocation list" in said(cluster, f"certs crl {folder}/ca.key --dir {folder}", 1)
+    assert "not a revocation list" in said(cluster, f"certs crl {folder}/ca.key --dir {folder}", 1)
 
 
 def days_left(text):
@@ -233,7 +233,7 @@ def test_the_folder_tells_when_the_first_device_expires(cluster, tmp_path):
         f"certs show --metrics blue --dir {tmp_path}/certs",
     )
     issue("holdfast-bridge", -99)
-    assert "no certificate of a device" in said(cluster, show, 1)
+    assert "no device certificates" in said(cluster, show, 1)
     issue("a", -95), issue("b", -50), issue("c", -102)
     assert days_left(said(cluster, show)) == {"blue devices": -2}
 

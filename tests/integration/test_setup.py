@@ -228,10 +228,10 @@ def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeyp
         assert isinstance(await hosts.ask(0), HoldfastError)
         await hosts.stop(2)
         hosts.start(2, data_dir=str(tmp_path / "empty-2"))
-        assert "has existed: mount their disks" in await init()
+        assert "existed before: mount their disks" in await init()
         contexts = tmp_path / "contexts.toml"  # as after a run that ended while it waited for the replicas
         contexts.write_text(contexts.read_text().replace('"done"', '"founded"'))
-        assert "has existed: mount their disks" in await init()
+        assert "existed before: mount their disks" in await init()
         assert list(tmp_path.glob("empty-*/node.json")) == []
 
         await hosts.stop(0, 1, 2)
@@ -303,7 +303,10 @@ def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, mo
         async with grpc.aio.secure_channel(alone, grpc.ssl_channel_credentials(*files)) as channel:
             with pytest.raises(grpc.aio.AioRpcError, match=says):
                 await CacheStub(channel).Get(GetRequest(key={"key_text": "key"}))
-        assert ("rights are on" in again.output, "backup restore" in again.output) == (True, bool(words))
+        assert ("access control is on" in again.output, "backup restore" in again.output) == (
+            True,
+            bool(words),
+        )
 
     hosts.play(scenario)
 

@@ -134,4 +134,4 @@ def test_a_lost_connection_is_a_failure(server, driver):
     ends = "CASE n WHEN 300 THEN pg_terminate_backend(pg_backend_pid()) END"
     _, result = warm(server, driver, f"SELECT n, {ends} AS ends FROM generate_series(1, 450) n")
 
-    assert (result.exit_code, "the database says" in result.stderr) == (1, True)
+    assert (result.exit_code, "the database reports" in result.stderr) == (1, True)

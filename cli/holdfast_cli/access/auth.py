@@ -1,4 +1,4 @@
-"""`holdfast auth ...`: turns rights on and off, and sets what is recorded about a namespace."""
+"""`holdfast auth ...`: turns access control on and off, and sets what is recorded about a namespace."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from holdfast_cli.output import json_fields, print_rows, remark, warn
 from holdfast_cli.parameters import MILLISECONDS
 
 _ENABLE = """
-# Turn rights on, and keep the administrator's token in a private file
+# Turn access control on, and save the administrator's token in a private file
 $ (umask 077; set -C; holdfast auth enable > admin.token)
 """
 
@@ -23,45 +23,45 @@ _NAMESPACE = """
 # Record writes in the audit log, and keep their authors for `holdfast history`
 $ holdfast auth namespace devices --audit-writes --authors
 
-# Refuse it on a node that has not heard of revocations for a minute
+# Stop serving the namespace on a node that may have missed revocations for a minute
 $ holdfast auth namespace secrets --refuse-after 1m
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "auth", "Turns rights on, and shows who you are.", _ENABLE)
+    group = noun(root, "auth", "Turns access control on or off, and shows who you are.", _ENABLE)
     verb(group, "enable", _ENABLE)(enable)
     verb(group, "disable", "# Let every client do everything\n$ holdfast auth disable")(disable)
-    verb(group, "status", "# Show whether rights are on\n$ holdfast auth status")(status)
-    verb(group, "whoami", "# Show your user and its rights\n$ holdfast auth whoami")(whoami)
+    verb(group, "status", "# Show whether access control is on\n$ holdfast auth status")(status)
+    verb(group, "whoami", "# Show your user and its permissions\n$ holdfast auth whoami")(whoami)
     verb(group, "namespace", _NAMESPACE)(namespace)
 
 
 @cluster_options
 def enable(options: Options) -> None:
-    """Turns rights on, and prints a token of the user admin.
+    """Turns access control on, and prints an API token for the user admin.
 
-    All nodes must be up and require TLS. From then on clients need a user: create those of running programs
-    first.
+    All nodes must be up and must require TLS. From then on every client has to authenticate as a user, so
+    first create the users for programs that are already running.
     """
     change(
         options,
         lambda admin: admin.enable_access(pb.EnableAccessRequest()),
-        "rights are on, and the user admin may do everything",
+        "access control is on, and the user admin may do everything",
     )
 
 
 @cluster_options
 def disable(options: Options) -> None:
-    """Turns rights off. Users, roles and tokens are kept.
+    """Turns access control off. Users, roles and tokens are kept.
 
-    A node with `tls.require_client_cert = false` is then open to anyone: change that setting first.
+    A node with `tls.require_client_cert = false` is then open to anyone, so change that setting first.
     """
     change(
         options,
         lambda admin: admin.disable_access(pb.DisableAccessRequest()),
-        "rights are off: every client may do everything",
+        "access control is off: every client may do everything",
     )
     _warn_of_open_nodes(options)
 
@@ -74,9 +74,13 @@ def _warn_of_open_nodes(options: Options) -> None:
 
 @cluster_options
 def status(options: Options) -> None:
-    """Shows whether rights are on, which nodes lack a change, and the settings of namespaces."""
+    """Shows whether access control is on.
+
+    It also lists the nodes that have not received the latest change yet, and the settings made with `holdfast
+    auth namespace`.
+    """
     found = json_fields(ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
-    remark(options, f"rights are {'on' if found['enabled'] else 'off'}, version {found['version']}")
+    remark(options, f"access control is {'on' if found['enabled'] else 'off'}, version {found['version']}")
     warn_of_nodes_behind(options, found)
     if not found["enabled"]:
         _warn_of_open_nodes(options)
@@ -89,27 +93,32 @@ def status(options: Options) -> None:
 
 @cluster_options
 def whoami(options: Options) -> None:
-    """Shows as which user the cluster knows you, and your rights."""
+    """Shows which user you are authenticated as, and your permissions."""
     found = json_fields(ask(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
-    by = f", by token {found['token_id']}" if found["token_id"] else ""
+    by = f", with token {found['token_id']}" if found["token_id"] else ""
     by += f", only for device {found['device']!r}" if found["device"] else ""
     user = f"user {found['user']}{by}" if found["user"] else "no user"
-    remark(options, user if found["enabled"] else f"{user}; rights are off")
+    remark(options, user if found["enabled"] else f"{user}; access control is off")
     print_rows(options, found["rights"], RIGHT_COLUMNS, document=found)
 
 
 @click.argument("name")
-@click.option("--audit-writes/--no-audit-writes", default=None, help="Whether writes go to the audit log.")
-@click.option("--authors/--no-authors", default=None, help="Whether the history keeps who wrote, and when.")
+@click.option(
+    "--audit-writes/--no-audit-writes", default=None, help="Whether to record writes in the audit log."
+)
+@click.option(
+    "--authors/--no-authors", default=None, help="Whether the history records who made each change, and when."
+)
 @click.option(
     "--refuse-after", metavar="DURATION|never",
-    help="A node refuses the namespace when it has not heard the placement leader for this long.",
+    help="A node refuses requests for the namespace if it has not heard from the placement leader for this"
+    " long, because its copy of the permissions may be outdated.",
 )  # fmt: skip
 @cluster_options
 def namespace(
     options: Options, name: str, audit_writes: bool | None, authors: bool | None, refuse_after: str | None
 ) -> None:
-    """Sets what is recorded about a namespace, and how fresh the rights to it must be."""
+    """Configures auditing for a namespace, and how stale a node's copy of the permissions may be."""
     if (audit_writes, authors, refuse_after) == (None, None, None):
         raise click.UsageError("nothing to change: give --audit-writes, --authors or --refuse-after")
     after_ms = None

@@ -1,4 +1,4 @@
-"""What the commands about rights share: how they report a change, and how they show a right."""
+"""What the access control commands share: how they report a change, and how they show a permission."""
 
 from __future__ import annotations
 
@@ -34,12 +34,13 @@ def changed(options: Options, work: Work[Message]) -> Fields:
 def change(options: Options, work: Work[Message], done: str) -> Fields:
     """Changes something, reports it, and returns the JSON fields. A new token goes to stdout."""
     found = changed(options, work)
-    print_result(options, found, done if found["changed"] else "no change: it was so before")
+    print_result(options, found, done if found["changed"] else "no change: this was already the case")
     if "secret" in found and not options.is_json:
         if found["device"]:
             remark(
                 options,
-                f"it reaches only the document of device {found['device']!r}, as user {found['user']}",
+                f"it gives access only to the document of device {found['device']!r}, as user"
+                f" {found['user']}",
             )
         until = time_text(found["expires_ms"]) or "never"
         remark(options, f"token {found['id']} expires {until}. It is shown only once:")
@@ -52,7 +53,8 @@ def warn_of_nodes_behind(options: Options, found: Fields) -> None:
     """Warns of nodes that lack the latest change."""
     if nodes := ", ".join(map(str, found["nodes_behind"])):
         warn(
-            options, f"these nodes keep the rights from before until they hear the placement leader: {nodes}"
+            options,
+            f"these nodes keep the old permissions until they hear from the placement leader: {nodes}",
         )
 
 

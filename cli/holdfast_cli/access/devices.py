@@ -27,9 +27,9 @@ def device_options(function: Function) -> Function:
     """Adds `device` and `devices`."""
     file = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
     many = click.option(
-        "--devices", type=file, help="Make one for each device in this list (CSV or JSON; -: stdin)."
+        "--devices", type=file, help="Create one for each device in this list (CSV or JSON; - reads stdin)."
     )
-    one = click.option("--device", metavar="NAME", help="Restrict it to the document of this device.")
+    one = click.option("--device", metavar="NAME", help="Limit access to this device's document.")
     return one(many(function))
 
 
@@ -38,7 +38,7 @@ def names_of(user: str, device: str | None, file: Path | None) -> list[str]:
     if device is not None and file is not None:
         raise click.UsageError("give --device or --devices, not both")
     if not user and (device is not None or file is not None):
-        raise click.UsageError("the name of the user is empty")
+        raise click.UsageError("the user name is empty")
     if file is None:
         if device is not None and (problem := name_problem(device, user)):
             raise click.UsageError(problem)
@@ -54,12 +54,17 @@ def key_of(device: str) -> str:
 
 
 def revoke_device(options: Options, device: str) -> None:
-    """Shuts out all tokens and certificates of a device."""
-    done = f"all tokens and certificates of device {device!r} are refused, also those that are made later"
+    """Revokes all tokens and certificates of a device."""
+    done = (
+        f"all tokens and certificates of device {device!r} are refused, including any that are created later"
+    )
     request = pb.RevokeCertificateRequest(key=key_of(device), name=revocation_name(f"device {device}"))
     change(options, lambda admin: admin.revoke_certificate(request), done)
     if not ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
-        note("warning: while rights are off, only MQTT bridges refuse it. Nodes need `certs revoke FILE`")
+        note(
+            "warning: while access control is off, only MQTT bridges refuse the device. To block it at the"
+            " nodes too, run `holdfast certs revoke FILE`"
+        )
     if doubt := ask(options, lambda admin: _doubt_about(options, admin, device)):
         note(f"warning: {doubt}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`")
 

@@ -13,10 +13,10 @@ from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print
 VALUE_CHARS_MAX = 60
 
 EXAMPLES = """
-# Once: keep the authors of changes in this namespace
+# Run this once, so that the namespace records who makes each change
 $ holdfast auth namespace default --authors
 
-# The latest changes of a key, newest first
+# Show the latest changes to a key, newest first
 $ holdfast history device/17/mode
 """
 
@@ -27,13 +27,15 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("key")
-@click.option("--limit", type=click.IntRange(1, 1000), default=20, help="Number of changes. Default: 20.")
+@click.option(
+    "--limit", type=click.IntRange(1, 1000), default=20, help="Maximum number of changes. Default: 20."
+)
 @namespace_option
 @cluster_options
 def history(options: Options, key: str, limit: int, namespace: str) -> None:
-    """Shows who changed a key, when, and from what to what.
+    """Shows who changed a key, when, and its old and new values.
 
-    A shard keeps its latest 32 MiB of changes. Long values are cut in the table, but not in JSON.
+    Each shard keeps its latest 32 MiB of changes. Long values are truncated in the table, but not in JSON.
     """
     with sendable():
         request = cache_pb2.HistoryRequest(
@@ -51,7 +53,10 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
     elif found["oldest_revision"]:
         remark(options, f"changes up to revision {found['oldest_revision']} are no longer kept")
     if changes and changes[0]["kind"] in ("put", "deleted", "touched") and not changes[0]["author"]:
-        remark(options, f"to keep user and time from now on: holdfast auth namespace {namespace} --authors")
+        remark(
+            options,
+            f"to record the user and time of future changes: holdfast auth namespace {namespace} --authors",
+        )
 
 
 def _cut(change: Fields, name: str) -> str | None:

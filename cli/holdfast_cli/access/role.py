@@ -1,4 +1,4 @@
-"""`holdfast role ...`: roles and their rights."""
+"""`holdfast role ...`: roles and their permissions."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from holdfast_cli.output import json_fields, parse_bytes, print_rows
 PERMISSIONS = ("read", "write", "consume", "admin", "monitor", "device")
 
 _CREATE = """
-# Create a role without rights
+# Create a role without permissions
 $ holdfast role create reader
 
-# With its first rights
+# Create a role and grant its first permissions
 $ holdfast role create app read write -n default
 """
 
 _GRANT = """
-# Read a whole namespace
+# Allow reading a whole namespace
 $ holdfast role grant reader read -n devices
 
-# Let each device use its own keys: {user} is the name of the caller
+# Let each device use its own keys: {user} stands for the caller's name
 $ holdfast role grant device read write -n devices --prefix '{user}/'
 
 # Let each device sync its own document
@@ -34,17 +34,17 @@ $ holdfast role grant sensor device -n fleet
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "role", "Manages roles and their rights.", _GRANT)
+    group = noun(root, "role", "Manages roles and their permissions (RBAC).", _GRANT)
     verb(group, "create", _CREATE)(create)
-    verb(group, "list", "# List all roles with their rights\n$ holdfast role list")(list_roles)
-    verb(group, "show", "# Show the rights of a role\n$ holdfast role show reader")(show)
+    verb(group, "list", "# List all roles with their permissions\n$ holdfast role list")(list_roles)
+    verb(group, "show", "# Show the permissions of a role\n$ holdfast role show reader")(show)
     verb(group, "grant", _GRANT)(grant)
-    verb(group, "revoke", "# Take a right away\n$ holdfast role revoke reader read -n devices")(revoke)
+    verb(group, "revoke", "# Revoke a permission\n$ holdfast role revoke reader read -n devices")(revoke)
     verb(group, "delete", "# Delete a role that no user has\n$ holdfast role delete reader")(delete)
 
 
 def _print(options: Options, name: str) -> None:
-    """Prints one role, or all without a name. The table has a row for each right."""
+    """Prints one role, or all without a name. The table has a row for each permission."""
     roles = json_fields(ask(options, lambda admin: admin.list_roles(pb.ListRolesRequest(name=name))))["roles"]
     none = [{"permission": None, "namespace": None}]
     rows = [{"role": role["name"], **right} for role in roles for right in role["rights"] or none]
@@ -53,9 +53,13 @@ def _print(options: Options, name: str) -> None:
 
 def _right_options(function: Function) -> Function:
     function = cluster_options(function)
-    function = click.option("--prefix", help="Only keys that start with this. Default: all keys.")(function)
+    function = click.option("--prefix", help="Only the keys with this prefix. Default: all keys.")(function)
     function = click.option(
-        "-n", "--namespace", "where", required=True, help="Namespace of the rights, or '*' for all."
+        "-n",
+        "--namespace",
+        "where",
+        required=True,
+        help="Namespace that the permissions apply to, or '*' for all.",
     )(function)
     function = click.argument("permissions", nargs=-1, required=True, type=click.Choice(PERMISSIONS))(
         function
@@ -67,7 +71,9 @@ def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) ->
     if prefix is not None and (
         not prefix or prefix.endswith("*")
     ):  # empty: perhaps a variable that is not set
-        raise click.UsageError("--prefix is the start of the keys, without *. For all keys, leave it out")
+        raise click.UsageError(
+            "--prefix is a key prefix, not a pattern, so write it without *. For all keys, leave it out"
+        )
     values = (pb.Right.Permission.Value(f"PERMISSION_{each.upper()}") for each in dict.fromkeys(permissions))
     return [
         pb.Right(permission=each, namespace=namespace, prefix=parse_bytes(prefix or "")) for each in values
@@ -76,7 +82,7 @@ def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) ->
 
 @click.argument("name")
 @click.argument("permissions", nargs=-1, type=click.Choice(PERMISSIONS))
-@click.option("-n", "--namespace", "where", help="Namespace of the PERMISSIONS, or '*' for all.")
+@click.option("-n", "--namespace", "where", help="Namespace that PERMISSIONS apply to, or '*' for all.")
 @cluster_options
 def create(options: Options, name: str, permissions: tuple[str, ...], where: str | None) -> None:
     """Creates a role. The roles admin, monitor and backup are built in."""
@@ -84,32 +90,37 @@ def create(options: Options, name: str, permissions: tuple[str, ...], where: str
         raise click.UsageError("permissions and -n go together, as in: read write -n default")
     with sendable():
         request = pb.SetRoleRequest(name=name, create=True, grant=_rights(permissions, where or "", None))
-    done = f"role {name} is created" + ("" if permissions else "; `holdfast role grant` gives it rights")
+    done = f"role {name} is created" + ("" if permissions else "; `holdfast role grant` gives it permissions")
     change(options, lambda admin: admin.set_role(request), done)
 
 
 @cluster_options
 def list_roles(options: Options) -> None:
-    """Lists all roles with their rights."""
+    """Lists all roles with their permissions."""
     _print(options, "")
 
 
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
-    """Shows the rights of one role."""
+    """Shows the permissions of a role."""
     _print(options, name or " ")
 
 
 @_right_options
 def grant(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
-    """Gives a role rights.
+    """Grants permissions to a role.
 
-    write does not include read. consume takes and confirms the changes of consumers. admin includes all
-    three, and changing or deleting the namespace; on '*' it is everything. monitor, only on '*', shows
-    nodes, shards and metrics. device lets a caller report to the device document of its own name, and read
-    its settings.
-    """
+    \b
+    read     Read keys.
+    write    Write keys. This does not include read.
+    consume  Take and confirm the changes in a consumer's queue.
+    admin    All three, and change or delete the namespace.
+             On '*' it allows everything.
+    monitor  See nodes, shards and metrics. Only valid on '*'.
+    device   Report to the device document that has the caller's own
+             name, and read its settings.
+    """  # noqa: D301 click keeps the line breaks after \b
     with sendable():
         request = pb.SetRoleRequest(name=name, grant=_rights(permissions, where, prefix))
     change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
@@ -117,7 +128,7 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
 
 @_right_options
 def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
-    """Takes rights from a role, exactly as they were granted."""
+    """Revokes permissions from a role. Specify them exactly as they were granted."""
     with sendable():
         request = pb.SetRoleRequest(name=name, revoke=_rights(permissions, where, prefix))
     change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
@@ -126,6 +137,6 @@ def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str
 @click.argument("name")
 @cluster_options
 def delete(options: Options, name: str) -> None:
-    """Deletes a role that no user has."""
+    """Deletes a role that is not assigned to any user."""
     done = f"role {name} is deleted"
     change(options, lambda admin: admin.delete_role(pb.DeleteRoleRequest(name=name)), done)

@@ -39,5 +39,8 @@ def _kept_key(file: Path) -> Ed25519PrivateKey:
     except (ValueError, TypeError):
         key = None
     if not isinstance(key, Ed25519PrivateKey):
-        raise CommandError(f"{file} is no Ed25519 key in PEM form without a password: name a new file")
+        raise CommandError(
+            f"{file} is not an unencrypted Ed25519 key in PEM format: to create a key, give the name of a"
+            " new file"
+        )
     return key

@@ -28,22 +28,22 @@ from holdfast_cli.output import (
 from holdfast_cli.parameters import MILLISECONDS
 
 _CREATE = """
-# A token of the user billing for 90 days, in a private file
+# Create a 90-day token for the user billing, and save it in a private file
 $ (umask 077; holdfast token create billing > billing.token)
 
-# For one device, and for a fleet of any size. The user lamps has the permission device
+# Create tokens for one device, or for a whole fleet. The user lamps has the `device` permission
 $ holdfast token create lamps --device a4:cf:12:00:00:01
 $ (umask 077; holdfast token create lamps --devices names.txt --key lamps.key > tokens.jsonl)
 
-# Locked out? On any node, as the owner of its data directory
+# If you are locked out, run this on any node as the owner of its data directory
 $ holdfast token create admin --endpoints unix:/var/lib/holdfast/data/admin.sock
 """
 
 _REVOKE = """
-# End a token
+# Revoke a token
 $ holdfast token {name} 3f9c2a7b10d4e865
 
-# Shut out a device, whatever tokens and certificates it has
+# Revoke all tokens and certificates of a device
 $ holdfast token {name} --device lamp-17
 """
 
@@ -59,7 +59,7 @@ def register(root: click.Group) -> None:
     group = noun(root, "token", "Manages API tokens.", _CREATE)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List the tokens of a user\n$ holdfast token list --user billing")(list_tokens)
-    verb(group, "show", "# Show whose token this is\n$ holdfast token show 3f9c2a7b10d4e865")(show)
+    verb(group, "show", "# Show which user a token belongs to\n$ holdfast token show 3f9c2a7b10d4e865")(show)
     for name in ("revoke", "delete"):
         _register_revoke(group, name)
 
@@ -70,23 +70,25 @@ def _id(text: str) -> str:
 
 
 @click.argument("user")
-@click.option("--ttl", metavar="DURATION|never", default="90d", help="When it expires. Default: 90d.")
-@click.option("--description", default="", help="What it is for.")
+@click.option(
+    "--ttl", metavar="DURATION|never", default="90d", help="Time until the token expires. Default: 90d."
+)
+@click.option("--description", default="", help="A note on what the token is for.")
 @device_options
 @click.option(
     "--key", type=click.Path(path_type=Path, dir_okay=False),
-    help="Sign the tokens of devices with the key in this file, which is made if it is missing.",
+    help="Sign device tokens with the key in this file. The file is created if it does not exist.",
 )  # fmt: skip
 @cluster_options
 def create(
     options: Options, user: str, ttl: str, description: str, device: str | None, devices: Path | None,
     key: Path | None,
 ) -> None:  # fmt: skip
-    """Creates a token with the rights of a user, and prints it once.
+    """Creates an API token with a user's permissions, and prints it only once.
 
-    With --devices it prints a line of JSON for each device. These tokens are signed, and so is one with
-    --key: the cluster stores only the public key, however many there are. All tokens of a key expire
-    together, and each use of the key extends them.
+    With --devices it prints one line of JSON for each device. Tokens created with --devices or --key are
+    signed, so the cluster stores only the public key, however many tokens there are. All tokens signed with
+    the same key expire together, and signing with that key again extends all of them.
     """
     ttl_ms = 0 if ttl == "never" else MILLISECONDS.convert(ttl, None, None)
     names, done = names_of(user, device, devices), f"a token of {user} is created"
@@ -95,7 +97,7 @@ def create(
         request = pb.CreateDeviceTokenRequest(user=user, ttl_ms=ttl_ms, description=description)
     if not names:
         if key is not None:
-            raise click.UsageError("--key signs the tokens of devices: add --device or --devices")
+            raise click.UsageError("--key signs device tokens: add --device or --devices")
         change(options, lambda admin: admin.create_token(plain), done)
     elif devices is None and key is None:
         request.device = names[0]
@@ -138,7 +140,7 @@ def _create_signed(
     warn_of_nodes_behind(options, found)
 
 
-@click.option("--user", help="Only those of this user.")
+@click.option("--user", help="Only this user's tokens.")
 @cluster_options
 def list_tokens(options: Options, user: str | None) -> None:
     """Lists tokens, without their secrets."""
@@ -160,14 +162,16 @@ def _register_revoke(group: click.Group, name: str) -> None:
     @click.argument("token_id", metavar="[ID]", required=False)
     @click.option(
         "--device", metavar="NAME",
-        help="Revoke all tokens and certificates of this device; with ID, only that signed token.",
+        help="Revoke all tokens and certificates of this device. With ID, revoke only that signed token.",
     )  # fmt: skip
-    @click.option("--all-devices", is_flag=True, help="All signed tokens with this id, and their key.")
+    @click.option(
+        "--all-devices", is_flag=True, help="Revoke all signed tokens with this id, and their signing key."
+    )
     @cluster_options
     def revoke(options: Options, token_id: str | None, device: str | None, all_devices: bool) -> None:
-        """Revokes a token, also on open connections.
+        """Revokes a token, even on connections that are already open.
 
-        ID is the id that `token list` shows, or the token itself. `revoke` and `delete` do the same.
+        ID is the id that `token list` shows, or the token itself. `revoke` and `delete` are synonyms.
         """
         if token_id is None:
             if device is None or all_devices:

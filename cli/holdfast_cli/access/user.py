@@ -11,13 +11,13 @@ from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, print_rows, warn
 
 _CREATE = """
-# A service
+# Create a user for a service
 $ holdfast user create billing --role reader
 
-# All devices whose certificate or token has a name that starts with device-
+# Create one user for all devices whose certificate or token name starts with device-
 $ holdfast user create 'device-*' --role device
 
-# Shut one of them out: a user of the exact name counts first
+# Block one of those devices: a user with the exact name takes precedence, and this one has no roles
 $ holdfast user create device-17
 """
 
@@ -30,18 +30,19 @@ def register(root: click.Group) -> None:
     verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List all users\n$ holdfast user list")(list_users)
     verb(group, "show", "# Show the roles of a user\n$ holdfast user show billing")(show)
-    verb(group, "grant", "# Give a user a role\n$ holdfast user grant billing monitor")(grant)
-    verb(group, "revoke", "# Take a role away\n$ holdfast user revoke billing monitor")(revoke)
-    verb(group, "delete", "# Delete a user with its tokens\n$ holdfast user delete billing")(delete)
+    verb(group, "grant", "# Assign a role to a user\n$ holdfast user grant billing monitor")(grant)
+    verb(group, "revoke", "# Remove a role from a user\n$ holdfast user revoke billing monitor")(revoke)
+    verb(group, "delete", "# Delete a user and its tokens\n$ holdfast user delete billing")(delete)
 
 
 @click.argument("name")
-@click.option("--role", "roles", multiple=True, help="A role of the user. May be repeated.")
+@click.option("--role", "roles", multiple=True, help="A role to assign to the user. May be repeated.")
 @cluster_options
 def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Creates a user.
 
-    A client is this user with one of its tokens, or with a certificate whose common name is NAME.
+    A client authenticates as this user with one of the user's tokens, or with a certificate whose common name
+    is NAME.
     """
     done = f"user {name} is created"
     change(
@@ -68,7 +69,7 @@ def show(options: Options, name: str) -> None:
 @click.argument("roles", nargs=-1, required=True)
 @cluster_options
 def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
-    """Gives a user roles."""
+    """Assigns roles to a user."""
     done = f"user {name} has {', '.join(roles)}"
     change(options, lambda admin: admin.set_user(pb.SetUserRequest(name=name, grant=roles)), done)
 
@@ -77,7 +78,7 @@ def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @click.argument("roles", nargs=-1, required=True)
 @cluster_options
 def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
-    """Takes roles from a user, also on its open connections."""
+    """Removes roles from a user, even on connections that are already open."""
     done = f"user {name} no longer has {', '.join(roles)}"
     change(options, lambda admin: admin.set_user(pb.SetUserRequest(name=name, revoke=roles)), done)
 
@@ -89,5 +90,5 @@ def delete(options: Options, name: str) -> None:
     done = f"user {name} and its tokens are deleted"
     found = change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)
     if other := found["falls_back_to"]:
-        advice = f"To shut it out: holdfast user create {name}"
+        advice = f"To block it: holdfast user create {name}"
         warn(options, f"a certificate of {name} now has the roles of {other}. {advice}")

@@ -45,14 +45,14 @@ _STATUS = """
 # Show nodes, shards and sizes
 $ holdfast cluster status
 
-# Ask a certain node
+# Ask a specific node
 $ holdfast cluster status --endpoints 127.0.0.1:7402
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "cluster", "Shows and checks the whole cluster.", EXAMPLES)
+    group = noun(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
     verb(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
     verb(group, "init", founding.EXAMPLES)(founding.init)
     verb(group, "status", _STATUS)(status)
@@ -67,7 +67,8 @@ def register(root: click.Group) -> None:
 def status(options: Options) -> None:
     """Shows nodes, shards and running plans.
 
-    Also shows where the placement group is. It stores the shard map and plans all changes to it.
+    It also shows which nodes hold the placement group, the Raft group that stores the shard map and plans all
+    changes to it.
     """
     overview, (running, why) = ask(
         options, lambda admin: asyncio.gather(survey.overview(admin, with_disks=True), _running_plans(admin))
@@ -100,7 +101,9 @@ def status(options: Options) -> None:
     for node in overview.nodes:
         if node.memory_full:
             remark(
-                options, f"the memory of node {node.id} is full: its shards that never evict refuse to grow"
+                options,
+                f"the memory of node {node.id} is full: shards on it that never evict refuse writes that"
+                " would make them grow",
             )
     if running:
         remark(options, f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")

@@ -40,7 +40,7 @@ EXAMPLES = """
 # Print one line for each shard, then one for each problem; exit code 1 if there is any
 $ holdfast cluster check
 
-# After a restart: give a node that does not answer yet 30 s
+# After a restart, wait up to 30 s for a node that does not answer yet
 $ holdfast cluster check --wait 30s
 
 # List the problems in a script
@@ -124,29 +124,30 @@ async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Field
 
 @click.option(
     "--wait", "wait_s", type=SECONDS, default=10.0,
-    help="How long to wait for replicas that do not answer, or are not at the same index. The time that nodes"
-    " need to read their data is not limited. Default: 10s.",
+    help="How long to wait for replicas that do not answer or are not at the same log index. This does not"
+    " limit the time that nodes take to read their data. Default: 10s.",
 )  # fmt: skip
 @cluster_options
 @click.pass_context
 def check(ctx: click.Context, options: Options, wait_s: float) -> None:
-    """Checks nodes and shards, and that all replicas are identical.
+    """Checks nodes and shards, and verifies that all replicas are identical.
 
     \b
-    For every shard, and for the placement group:
-    - it has a leader with a quorum
-    - all replicas have the same state at the same log index
-    - its replicas are spread over as many zones and hosts as possible
-    For the cluster:
-    - no node is down
-    - `cluster health` finds no other problem, such as a faulty disk or lost replicas
-    - no plan is overdue
-    - every node has its share of data and leaders
+    For every shard, and for the placement group, it checks that:
+      - there is a leader with a quorum
+      - all replicas have the same state at the same log index
+      - the replicas are spread over as many zones and hosts as possible
+    For the cluster, it checks that:
+      - no node is down
+      - `cluster health` finds no other problem, such as a faulty disk or lost replicas
+      - no plan is overdue
+      - every node has its share of data and leaders
 
-    Each node reads all its data, about a million keys in a few seconds. Reads and writes continue. Ctrl-C
-    ends the check.
+    Each node reads all its data, which takes a few seconds for a million keys. The cluster continues to serve
+    reads and writes, and Ctrl-C stops the check.
 
-    Exit code 1: there is a problem, or replicas could not be compared because one does not answer.
+    The exit code is 1 if there is a problem, or if replicas could not be compared because one of them does
+    not answer.
     """  # noqa: D301 click keeps the line breaks after \b
     overview, rows, general = ask(options, lambda admin: _check(admin, wait_s))
     warn(options, *overview.warnings)

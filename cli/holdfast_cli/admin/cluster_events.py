@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from holdfast.v1.cluster_pb2 import ListEventsRequest, ListEventsResponse
 
 EXAMPLES = """
-# What has happened lately
+# List recent events
 $ holdfast cluster events
 
-# What has happened to the nodes of one host
+# List the events of the nodes on one host
 $ holdfast cluster events --node cache-3
 
-# All crashes of the last day, with all fields
+# List all crashes of the last day, with all fields
 $ holdfast cluster events --kind node-crashed --since 1d -o json
 """
 _FIELDS = "time_ms kind topic? severity text node? group? namespace? job? count state? last_ms seen_by"
@@ -57,7 +57,7 @@ def _lasted(event: Fields) -> str | None:
 
 
 async def _about_host(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
-    """A removed host is known only by its events. A node of 0.4.0 answers with those of all hosts."""
+    """A removed host is known only by its events. A node of 0.4.0 answers with all hosts' events."""
     nodes, _ = await survey.nodes(admin)
     addresses = {node.id: node.address for node in nodes}
     answer = await admin.list_events(request)
@@ -71,12 +71,18 @@ async def _about_host(admin: Connection, request: ListEventsRequest) -> ListEven
     )
 
 
-@click.option("--since", type=MILLISECONDS, help="Only what has happened or lasted in this time, such as 2h.")
 @click.option(
-    "--node", type=NodeOrHost(_ID_MAX), help="Only events about this node, or the nodes of this host."
+    "--since",
+    type=MILLISECONDS,
+    help="Only events that happened or were still in progress within this period, such as 2h.",
+)
+@click.option(
+    "--node", type=NodeOrHost(_ID_MAX), help="Only events about this node, or about the nodes of this host."
 )
 @click.option("-n", "--namespace", help="Only events about this namespace.")
-@click.option("--kind", "kinds", multiple=True, help="Only this kind, such as node-crashed. Repeatable.")
+@click.option(
+    "--kind", "kinds", multiple=True, help="Only events of this kind, such as node-crashed. May be repeated."
+)
 @click.option(
     "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Maximum number of rows."
 )
@@ -89,13 +95,14 @@ def events(
     kinds: tuple[str, ...],
     limit: int,
 ) -> None:
-    """Lists what has happened, the latest first.
+    """Lists the cluster's events, newest first.
 
-    Events are nodes that started, stopped, crashed or were cut off, elections, plans, upgrades, and findings.
-    What keeps happening is one row with a count and its latest time.
-    `>=` means that no node has seen the end.
+    Events cover nodes that started, stopped, crashed or were cut off, as well as elections, plans, upgrades
+    and health findings. A recurring event is shown as one row with a count and the time of its latest
+    occurrence. `>=` means that no node has seen the event end.
 
-    It works without a majority. It names the nodes that do not answer: what only they have seen is missing.
+    The command works without a quorum. It lists the nodes that do not answer, because events that only those
+    nodes saw are missing.
     """
     request = cluster_pb2.ListEventsRequest(
         limit=limit, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
@@ -119,7 +126,7 @@ def events(
     none = "no such event is known" + " to the nodes that have answered" * bool(missing)
     print_rows(options, rows, columns, document=document, empty=none)
     if answer.has_more:
-        remark(options, "there are earlier events: raise --limit, or choose some with --kind or --node")
+        remark(options, "there are earlier events: raise --limit, or filter with --kind or --node")
     for each in missing:
         name = f"node {each['node']}" if each["node"] else "a node"
-        remark(options, f"what only {name} has seen is not known: it {one_line(each['problem'])}")
+        remark(options, f"events that only {name} has seen are missing: it {one_line(each['problem'])}")

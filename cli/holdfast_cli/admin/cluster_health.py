@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from holdfast.v1.cluster_pb2 import Finding
 
 EXAMPLES = """
-# Print one line for each problem, and what to do; exit code 1 if there is any
+# Print each problem and what to do about it; exit code 1 if there is any
 $ holdfast cluster health
 
-# In a script
+# Check the health from a script
 $ holdfast cluster health -o json | jq .healthy
 """
 REDUNDANT_REPLICAS = 3
@@ -40,14 +40,20 @@ REDUNDANT_REPLICAS = 3
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.
 
-    The leader of each shard, and of the placement group, must also have a quorum. Further problems are a disk
-    that is full, hangs or is lost, a wrong clock, a replica that has stopped, lags or differs, and a second
-    cluster of this name. So are shards that have lost so many replicas that they would not survive the loss
-    of a node. Exit code 1: there is a problem.
+    \b
+    The exit code is 1 if a node is down, or if:
+      - a shard or the placement group has no leader with a quorum
+      - a disk is full, hangs or is lost
+      - a clock is wrong
+      - a replica has stopped, lags or differs from the others
+      - a second cluster has the same name
+      - a shard has lost so many replicas that it would not survive
+        the loss of a node
 
-    Like the console, it also warns about memory, limits, queues, jobs, rollouts, certificates and backups.
-    It warns too while a cluster that has grown still lacks replicas. Warnings do not change the exit code.
-    """
+    Like the console, the command also warns about memory, limits, queues, jobs, rollouts, certificates and
+    backups, and about replicas that are still missing after the cluster has grown. Warnings do not change the
+    exit code.
+    """  # noqa: D301 click keeps the line breaks after \b
     overview, found = ask(options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin)))
     further = list(further_findings(found, overview))
     warn(options, *overview.warnings)
@@ -79,7 +85,7 @@ def _summary(overview: Overview, warnings: list[Fields]) -> str:
     nodes = count_text(sum(not node.expected for node in overview.nodes), "node")
     parts = [f"healthy: {nodes} up, {count_text(len(overview.shards), 'shard')} with a leader and a quorum"]
     if fragile := sum(len(shard.replicas) < REDUNDANT_REPLICAS for shard in overview.shards):
-        parts.append(f"{fragile} without the replicas to survive the loss of a node")
+        parts.append(f"{fragile} with too few replicas to survive the loss of a node")
     if count := sum(1 + each["more"] for each in warnings if each["severity"] == WARNING):
         parts.append(count_text(count, "warning"))
     if any(each["kind"] == "unchecked" for each in warnings):
@@ -88,7 +94,7 @@ def _summary(overview: Overview, warnings: list[Fields]) -> str:
 
 
 async def node_findings(admin: Connection) -> list[Fields]:
-    """Those of a node. If it fails to give them, that is a problem, because they may include one."""
+    """A node's findings. Failing to get them counts as a problem, because they may include one."""
     try:
         return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
     except admin_failures.UnsupportedError:

@@ -12,10 +12,10 @@ from holdfast_cli.lazy import tracing_pb2
 from holdfast_cli.output import Columns, Fields, age_text, json_fields, one_line, print_rows, remark
 
 EXAMPLES = """
-# The latest slow operations of all nodes
+# List the latest slow operations on all nodes
 $ holdfast cluster slow
 
-# Those of one namespace, with all fields
+# List only one namespace's slow operations, with all fields
 $ holdfast cluster slow --namespace fleet -o json
 """
 
@@ -46,7 +46,10 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
     """Lists the latest slow operations, and where their time went."""
     request = tracing_pb2.ListSlowOperationsRequest(namespace=one_line(namespace or ""), limit=limit)
     answer = ask(options, lambda admin: admin.list_slow_operations(request))
-    found, none = json_fields(answer), "the node keeps no slow operations: its setting slow_ms is 0"
+    found, none = (
+        json_fields(answer),
+        ("the node does not record slow operations, because its setting slow_ms is 0"),
+    )
     if answer.threshold_ms:
         none = f"no operation has taken {answer.threshold_ms} ms or more"
         none += " on the nodes that have answered" * bool(answer.silent_nodes)

@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Upgrade
 
 EXAMPLES = """
-# Show the version of each node, and what the next feature level waits for
+# Show each node's version, and what still blocks the next feature level
 $ holdfast cluster upgrade
 
-# When all nodes run the new version and you will not go back
+# Finalize once all nodes run the new version and you are sure that you will not roll back
 $ holdfast cluster upgrade --finalize
 """
 
@@ -34,8 +34,9 @@ _COLUMNS = {
 def cluster_upgrade(options: Options, finalize: bool) -> None:
     """Shows the progress of an upgrade, or finalizes it.
 
-    Upgraded nodes keep the formats of the active feature level, so you can put the old version back.
-    --finalize activates the new level. It needs all nodes, and older versions refuse their data afterwards.
+    Upgraded nodes continue to use the formats of the active feature level, so you can still roll back to the
+    old version. --finalize activates the new feature level. All nodes must be up for that, and afterwards
+    older versions refuse to open their data.
     """
     if finalize:
         request, timeout_s = pb.FinalizeUpgradeRequest(), max(options.timeout_s, FINALIZE_S)
@@ -77,7 +78,10 @@ def _brings(upgrade: Upgrade) -> list[str]:
         return own
     if len(upgrade.brings) > len(own):
         return list(upgrade.brings)
-    return [*own, "features that this command does not know: run that of the newest release"]
+    return [
+        *own,
+        "features that this version of the command does not know: use the newest release to see them",
+    ]
 
 
 def _note_level(found: Fields) -> None:
@@ -89,7 +93,7 @@ def _note_level(found: Fields) -> None:
         if found["waits_for"]:
             note("\n  - ".join(["it cannot be finalized yet:", *found["waits_for"]]))
         else:
-            note("all nodes are ready. To activate it for good: holdfast cluster upgrade --finalize")
+            note("all nodes are ready. To activate it permanently: holdfast cluster upgrade --finalize")
     if found["groups_behind"]:
         shards = count_text(len(found["groups_behind"]), "shard")
         note(f"the level has not reached {shards} yet; `holdfast cluster health` shows if they lack a leader")

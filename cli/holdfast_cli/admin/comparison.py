@@ -1,6 +1,6 @@
 """Compares the replicas of every group, in batches. holdfast/_shared/status/digests.py has the method.
 
-A node of 0.1.0 takes its digests at any index. Then the comparison is repeated until the indexes meet.
+A node of 0.1.0 takes its digests at any index. Then the comparison is retried until the indexes meet.
 """
 
 from __future__ import annotations

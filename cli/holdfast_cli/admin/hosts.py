@@ -1,7 +1,7 @@
 """What the verbs that take a host share: finding its nodes, changing them in turn, and the result.
 
 A number is the id of a node, HOST:PORT means the nodes at that address, and HOST all nodes of the host.
-The cluster changes one node at a time, so a command can fail halfway. Repeating it finishes the work.
+The cluster changes one node at a time, so a command can fail halfway. Rerunning it finishes the work.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ async def change_each(
                 raise
             so_far = ids_text(each.id for each in nodes[: len(changed)]) if changed else "none"
             message = (
-                f"{done} so far: {so_far}. Node {node.id} failed: {problem}. Repeat the command to finish"
+                f"{done} so far: {so_far}. Node {node.id} failed: {problem}. Run the command again to finish"
             )
             raise CommandError(message, EXIT_UNKNOWN, problem) from None
     return changed

@@ -43,11 +43,11 @@ EXAMPLES = """
 # List all nodes
 $ holdfast node list
 
-# Before and after a restart of the host cache-3
+# Run these before and after a restart of the host cache-3
 $ holdfast node cordon cache-3
 $ holdfast node uncordon cache-3
 
-# Remove node 3 from the cluster
+# Decommission node 3
 $ holdfast node drain 3 --wait
 $ holdfast node remove 3
 """
@@ -93,10 +93,16 @@ def register(root: click.Group) -> None:
 def list_nodes(options: Options) -> None:
     """Lists all nodes.
 
-    STATE is up or down, and adds disk-low, disk-full or disk-fault: see `holdfast cluster health`.
-    SCHEDULING is whether the planner places replicas on the node: serving (yes),
-    cordoned, draining or expected to join (no). MEMORY is the share of its limit that the node uses;
-    full: shards that never evict refuse to grow. `holdfast cluster events` tells when nodes have restarted.
+    STATE is up or down, followed by disk-low, disk-full or disk-fault if the disk has a problem (see
+    `holdfast cluster health`).
+
+    SCHEDULING shows whether the planner places replicas on the node. It does if the node is serving, and does
+    not if the node is cordoned, draining or expected to join.
+
+    MEMORY is the share of its memory limit that the node uses. If it reads full, shards that never evict
+    refuse writes that would make them grow.
+
+    To see when nodes restarted, run `holdfast cluster events`.
     """
     nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
     warn(options, *warnings)
@@ -136,7 +142,7 @@ def _scheduling_text(node: Node) -> str:
 def show(options: Options, node: int | str) -> None:
     """Shows a node and its replicas, or lists the nodes of a host.
 
-    A node's replicas include its replica of the placement group, if it has one.
+    If the node has a replica of the placement group, that replica is listed too.
     """
     if isinstance(node, str):
         _show_host(options, node)
@@ -174,7 +180,7 @@ def show(options: Options, node: int | str) -> None:
 
 
 def _replicas_on(overview: Overview, node: int) -> dict[Shard, Fields]:
-    """The replicas on a node. If it does not answer, those of the map, without their state."""
+    """The replicas on a node. If it does not answer, they come from the shard map, without their state."""
     if node not in overview.unanswered:
         own = (entry for entry in overview.replicas if entry.node == node)
         return {shard_messages.shard_of(entry.status.shard): replica_fields(entry) for entry in own}

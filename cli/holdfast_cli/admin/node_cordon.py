@@ -26,18 +26,18 @@ if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Node, SetNodeRequest
 
 _CORDON = """
-# Before a restart of cache-3: check that it may stop, and do not replace its replicas meanwhile
+# Before restarting cache-3: check that it is safe to stop, and keep its replicas from being replaced
 $ holdfast node cordon cache-3
 
-# Only node 3, for longer, and without the check
+# Cordon only node 3, for longer, and without the safety check
 $ holdfast node cordon 3 --for 2h
 """
 
 _UNCORDON = """
-# After the restart of cache-3: wait until its nodes have caught up, and end the cordon
+# After restarting cache-3: wait until its nodes have caught up, then end the cordon
 $ holdfast node uncordon cache-3
 
-# End the cordon or the drain of node 3 at once
+# End the cordon or drain of node 3 immediately
 $ holdfast node uncordon 3
 """
 
@@ -57,19 +57,22 @@ def register(group: click.Group) -> None:
 @hosts.node_argument
 @click.option(
     "--for", "for_ms", type=MILLISECONDS, default=CORDON_MS, metavar="DURATION",
-    help="How long, such as 30s, 10m, 2h. Default: 10m.",
+    help="How long the cordon lasts, such as 30s, 10m or 2h. Default: 10m.",
 )  # fmt: skip
-@click.option("--force", is_flag=True, help="Cordon a host even if stopping it now would stop a shard.")
+@click.option(
+    "--force", is_flag=True, help="Cordon a host even if stopping it now would make a shard unavailable."
+)
 @dry_run_option
 @cluster_options
 def cordon(options: Options, node: int | str, for_ms: int, force: bool, dry_run: bool) -> None:
-    """Keeps the planner away from a node, or all nodes of a host, for a while.
+    """Cordons a node, or all nodes of a host, for maintenance such as a rolling restart.
 
-    They get no new replicas, and if they go down, their replicas are not replaced. They keep and serve the
-    replicas they have.
+    While a node is cordoned, the planner gives it no new replicas, and does not replace its replicas if it
+    goes down. The node keeps the replicas it has and continues to serve them.
 
-    A host or HOST:PORT is refused if stopping it now would stop a shard, because other replicas are down,
-    behind or cordoned. A shard that always depends on it, as with one replica, only causes a warning.
+    If NODE is a host or HOST:PORT, the command first checks that it is safe to stop. It refuses if stopping
+    it now would make a shard unavailable because other replicas are down, lagging or cordoned. A shard that
+    always depends on this host, such as one with a single replica, only causes a warning.
     """
     if not for_ms:
         raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
@@ -105,7 +108,10 @@ async def _check_may_stop(admin: Connection, name: str, own: set[int], *, force:
             advice = "Bring those nodes back and uncordon them first, or use --force"
             raise CommandError(f"{warnings[0]}. {advice}; nothing was changed", EXIT_REFUSED)
     if dependent := [group_name(group) for group in dependent_groups(overview, own)]:
-        warnings.append(f"these have no majority without {name}, and stop with it: {_some(dependent, ', ')}")
+        warnings.append(
+            f"these have no majority without {name}, and will be unavailable while it is down:"
+            f" {_some(dependent, ', ')}"
+        )
     return warnings
 
 
@@ -117,10 +123,10 @@ async def _check_may_stop(admin: Connection, name: str, own: set[int], *, force:
 @dry_run_option
 @cluster_options
 def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool) -> None:
-    """Ends a cordon or a drain: the node, or all nodes of a host, get replicas again.
+    """Ends a cordon or a drain, so that a node, or all nodes of a host, get replicas again.
 
-    For a host or HOST:PORT, it first waits until the nodes serve all their replicas and have caught up. Then
-    the next host may restart.
+    If NODE is a host or HOST:PORT, the command first waits until its nodes serve all their replicas and have
+    caught up. In a rolling restart, you can then restart the next host.
     """
     if (isinstance(node, str) if wait is None else wait) and not dry_run:
         continues = f"nothing was changed; `holdfast node uncordon {node} --wait` waits again"

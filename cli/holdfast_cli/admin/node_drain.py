@@ -114,9 +114,9 @@ def wait_until_drained(options: Options, node: int | str, own: Collection[int]) 
 @dry_run_option
 @cluster_options
 def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
-    """Moves all replicas off a node, or off all nodes of a host.
+    """Moves all replicas off a node, or off all nodes of a host, to decommission it.
 
-    They get no new replicas either. `holdfast node uncordon` cancels the drain.
+    A draining node gets no new replicas. `holdfast node uncordon` cancels the drain.
     """
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
 
 EXAMPLES = """
-# cache-3 has been started with a new disk
+# Run this after starting cache-3 with a new disk
 $ holdfast node replace cache-3
 """
 
@@ -28,11 +28,12 @@ $ holdfast node replace cache-3
 @click.argument("host", metavar="NODE|HOST")
 @cluster_options
 def replace(options: Options, host: str) -> None:
-    """Finishes the replacement of a lost disk.
+    """Completes the replacement of a lost disk.
 
-    HOST has been started with an empty data directory, so its nodes join under new ids. This waits until they
-    are up, and the replicas are complete and on distinct hosts again. It removes the former ids, but no node
-    that could still return. An id or HOST:PORT means the nodes at one address.
+    First start HOST with an empty data directory, so that its nodes join under new ids. This command waits
+    until they are up, and until all shards have their full set of replicas on distinct hosts again. It then
+    removes the old node ids, but never a node that could still return. If you give an id or HOST:PORT instead
+    of a host, it applies only to the nodes at that address.
     """
     removed: list[int] = []
     if host.isdecimal():
@@ -41,7 +42,7 @@ def replace(options: Options, host: str) -> None:
         options,
         lambda admin: wait_until_done(lambda: _advance(admin, host, removed), lambda step: step, host),
         writes=True,
-        continues=f"the cluster goes on; `holdfast node replace {host}` finishes it",
+        continues=f"the replacement continues in the cluster; `holdfast node replace {host}` finishes it",
     )
     former = f"former nodes are removed: {', '.join(map(str, removed))}" if removed else "none was replaced"
     print_result(options, {"host": host, "removed": removed}, f"all nodes of {host} are up; {former}")
@@ -105,14 +106,14 @@ async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) 
 
 
 def _advice(host: str, own: list[pb.Node]) -> str:
-    """For nodes that are down and have no successor. They may be starting, so the wait goes on."""
+    """For nodes that are down and have no successor. They may be starting, so the wait continues."""
     members = [node for node in own if not node.replaced]
     down = [node for node in members if node.state != pb.Node.STATE_UP]
     if not down or {node.address for node in down} <= {node.address for node in own if node.replaced}:
         return ""
     name = host if down == members else "ID"
     return (
-        "this waits for nodes at the same addresses. If none will start there, as when a host with another"
-        f" name has taken over, interrupt it and run `holdfast node drain {name} --wait` and"
-        f" `holdfast node remove {name}`"
+        "waiting for new nodes at the same addresses. If none will start there, for example because a host"
+        " with another name has taken over, interrupt this command and run"
+        f" `holdfast node drain {name} --wait` and `holdfast node remove {name}`"
     )

@@ -21,13 +21,13 @@ MEMBERS_FILE = "members.json"
 ACCESS_FILE = "access.table"
 
 EXAMPLES = """
-# The WAL of a stopped node is damaged and there is no backup: set its data aside
+# Set aside the data of a stopped node whose WAL is damaged
 $ holdfast node reset --data ./.holdfast/node-2/data --yes
 
 # Show what that would do
 $ holdfast node reset --data ./.holdfast/node-2/data --dry-run
 
-# It has the last copy of a shard: keep what can still be read, for a recovery
+# If the node has the last copy of a shard, keep what is still readable for a recovery
 $ holdfast node reset --data ./.holdfast/node-2/data --salvage --dry-run
 """
 AFTER_SALVAGE = (
@@ -40,25 +40,27 @@ AFTER_SALVAGE = (
     "--data", "folder", required=True, type=click.Path(path_type=Path, exists=True, file_okay=False),
     help="The node's data directory.",
 )  # fmt: skip
-@click.option("--salvage", is_flag=True, help="Keep what can still be read, for `holdfast recover`.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--salvage", is_flag=True, help="Keep the data that is still readable, for `holdfast recover`.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @dry_run_option
 @output_option
 def reset(options: Options, folder: Path, salvage: bool, yes: bool, dry_run: bool) -> None:
-    """Renames the data directory of a stopped node.
+    """Resets a stopped node by renaming its data directory.
 
-    Use it if the directory is damaged or outdated, has a replica that differs, or belongs to a cluster that
-    you give up. Nothing is deleted, but data that only this node had is lost to the cluster, which continues
-    with its other replicas.
+    Use this if the directory is damaged or outdated, holds a replica that differs from the others, or belongs
+    to a cluster that you are abandoning. Nothing is deleted, but the cluster loses any data that only this
+    node had, and continues with its other replicas.
 
-    Without its data the node cannot return under its old id: the other nodes refuse it. With `seeds` or
-    `join` in its configuration, it becomes a new node with a new id. The planner replaces the old replicas,
-    and `holdfast node replace` removes the old id. The folders of the host's other `processes` stay. If the
-    directory is a mount point or a link, its files move into a folder in it.
+    Without its data the node cannot rejoin under its old id, because the other nodes refuse it. If its
+    configuration has `seeds` or `join`, it joins as a new node with a new id. The planner then replaces the
+    old replicas, and `holdfast node replace` removes the old id.
 
-    Use --salvage if a damaged node may have the last copy of a shard. The node keeps its id and what can
-    still be read, and only the former WAL and snapshots are set aside. It starts again, but its replicas
-    never vote: `holdfast recover` rebuilds each of their shards from the best replica of any node.
+    The folders of the host's other `processes` stay where they are. If the directory is a mount point or a
+    link, its files are moved into a subfolder instead.
+
+    Use --salvage if a damaged node may have the last copy of a shard. The node then keeps its id and all data
+    that is still readable, and only the old WAL and snapshots are set aside. You can start it again, but its
+    replicas never vote: `holdfast recover` rebuilds each of their shards from the best replica on any node.
     """
     folder = folder.absolute()
     if not any((folder / name).exists() for name in (IDENTITY_FILE, MEMBERS_FILE, ACCESS_FILE)):

@@ -28,23 +28,23 @@ _ADD = """
 # Register a node before it joins, with its zone
 $ holdfast node add 10.0.2.7:7400 --zone b
 
-# Then start it on its machine
+# Then install and start it on its machine
 $ holdfast node install 10.0.2.7.tar
 
-# A larger machine takes twice the share of data
+# Give a larger machine twice the usual share of data
 $ holdfast node add 10.0.2.8:7400 --zone b --weight 200 --label disk=ssd
 """
 
 _SET = """
-# Give node 4 half the share of data and leaders
+# Give node 4 half the usual share of data and leaders
 $ holdfast node set 4 --weight 50
 
-# Node 4 has moved to another zone and rack
+# Record that node 4 has moved to another zone and rack
 $ holdfast node set 4 --zone c --label rack=12
 """
 
 _REMOVE = """
-# Remove node 3, which has no replicas any more
+# Remove node 3 once it has been drained
 $ holdfast node remove 3
 
 # Check whether all nodes of a host can be removed
@@ -54,7 +54,7 @@ $ holdfast node remove cache-3 --dry-run
 NEXT_STEP = "`holdfast node list` shows the nodes"
 
 LABELS = click.option(
-    "--label", "labels", type=LABEL, multiple=True, help="Label, such as disk=ssd. May be repeated."
+    "--label", "labels", type=LABEL, multiple=True, help="A label, such as disk=ssd. May be repeated."
 )
 
 
@@ -74,9 +74,15 @@ def change_node(options: Options, request: pb.SetNodeRequest, text: str) -> None
 
 
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--zone", default="", help="Failure domain. Default: the zone in the node's own configuration.")
+@click.option(
+    "--zone", default="", help="The node's zone (failure domain). Default: the zone in its own configuration."
+)
 @LABELS
-@click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
+@click.option(
+    "--weight",
+    type=click.IntRange(0, 10_000),
+    help="The node's relative share of data and leaders. Default: 100.",
+)
 @dry_run_option
 @cluster_options
 def add(
@@ -89,8 +95,8 @@ def add(
 ) -> None:
     """Registers a node before it joins.
 
-    If the node needs a zone, labels or a weight that its own configuration does not set, register it first.
-    Then install or start it. HOST:PORT is the address from which it will join.
+    You only need this if the node should have a zone, labels or a weight that its own configuration does not
+    set. Register the node first, then install or start it. HOST:PORT is the address with which it will join.
     """
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal():
@@ -109,9 +115,9 @@ def add(
 @click.argument("node", type=ID)
 @click.option(
     "--weight", type=click.IntRange(0, 10_000),
-    help="Share of data and leaders, relative to the other nodes. 0: none.",
+    help="The node's share of data and leaders, relative to the other nodes. 0 gives it none.",
 )  # fmt: skip
-@click.option("--zone", help="Failure domain.")
+@click.option("--zone", help="The node's zone (failure domain).")
 @LABELS
 @click.option("--drop-label", "drop_labels", multiple=True, metavar="NAME", help="Remove a label.")
 @dry_run_option
@@ -138,10 +144,10 @@ def set_node(
 @dry_run_option
 @cluster_options
 def remove(options: Options, node: int | str, dry_run: bool) -> None:
-    """Removes a node, or all nodes of a host, from the cluster for good.
+    """Permanently removes a node, or all nodes of a host, from the cluster.
 
-    Refused while one of them has replicas: drain them first. An id is never used again. Stop the processes
-    afterwards.
+    The command refuses while any of the nodes still has replicas, so drain them first. Stop their processes
+    afterwards. A node id is never reused.
     """
     next_step = (
         f"`holdfast node show {node}` shows its replicas, `holdfast node drain {node} --wait` moves them to"

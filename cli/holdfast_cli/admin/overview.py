@@ -153,7 +153,7 @@ def keys_text(shard: Shard) -> str | None:
 
 
 def offset_text(offset_ms: int | None) -> str | None:
-    """That of a clock. None: unknown."""
+    """Formats a clock's offset. None: unknown."""
     return None if offset_ms is None else f"{offset_ms:+d} ms"
 
 

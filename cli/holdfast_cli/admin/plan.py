@@ -49,7 +49,7 @@ $ holdfast plan list
 """
 
 _SHOW = """
-# Show plan 7: its shards, its reason, its progress
+# Show the shards, reason and progress of plan 7
 $ holdfast plan show 7
 
 # Follow it until it ends; exit code 3 if it is cancelled
@@ -57,7 +57,7 @@ $ holdfast plan show 7 --wait
 """
 
 _CANCEL = """
-# Cancel plan 7; refused once its source shards are sealed
+# Cancel plan 7; this is refused once its source shards are sealed
 $ holdfast plan cancel 7
 
 # Check whether it can still be cancelled
@@ -68,7 +68,7 @@ _HISTORY = """
 # List the last 20 plans that ended
 $ holdfast plan history
 
-# How long each of the last 100 took, in ms
+# Print how long each of the last 100 plans took, in ms
 $ holdfast plan history --limit 100 -o json | jq '.[] | .ended_ms - .created_ms'
 """
 
@@ -77,7 +77,7 @@ NEXT_STEP = "`holdfast plan list` shows the running plans, `holdfast plan histor
 
 def register(root: click.Group) -> None:
     """Registers the commands, and `op`: their name up to 0.3.0, which scripts still use."""
-    plan = noun(root, "plan", "Follows splits, merges and moves, and controls the planner.", EXAMPLES)
+    plan = noun(root, "plan", "Tracks splits, merges and moves; controls the planner.", EXAMPLES)
     op = noun(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
     op.hidden = True
     for command in (
@@ -110,7 +110,7 @@ def _get(options: Options, plan: int) -> Plan:
 
 @cluster_options
 def list_plans(options: Options) -> None:
-    """Lists the running plans."""
+    """Lists the running plans: splits, merges and moves of shards."""
     answer = ask(options, lambda admin: admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
     running = [plan for plan in answer if not has_ended(plan)]
     print_rows(options, running, _COLUMNS, plan_fields)
@@ -123,7 +123,7 @@ def list_plans(options: Options) -> None:
 )
 @cluster_options
 def history(options: Options, limit: int) -> None:
-    """Lists plans that ended, the newest first."""
+    """Lists the plans that have ended, newest first."""
     request = pb.ListPlansRequest(ended=True, limit=PLANS_MAX)  # the answer starts with the running plans
     answer = ask(options, lambda admin: admin.list_plans(request)).plans
     print_rows(options, [plan for plan in answer if has_ended(plan)][:limit], _COLUMNS, plan_fields)
@@ -133,7 +133,7 @@ def history(options: Options, limit: int) -> None:
 @wait_option(default=False)
 @cluster_options
 def show(options: Options, plan: int, wait: bool) -> None:
-    """Shows a plan: its shards, its reason, its progress."""
+    """Shows the shards, reason and progress of a plan (a split, merge or move)."""
     found = _get(options, plan)
     if wait and not has_ended(found):
         found = follow_plan(options, plan)
@@ -149,7 +149,8 @@ def show(options: Options, plan: int, wait: bool) -> None:
 def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
     """Cancels a running plan.
 
-    The shards stay as they were. Refused once the source shards are sealed.
+    The shards stay as they were. A plan can no longer be cancelled once its source shards are sealed, that
+    is, once they have stopped accepting writes for the handover.
     """
     if dry_run:
         found = _get(options, plan)

@@ -76,7 +76,7 @@ def register(group: click.Group) -> None:
 
 def policies_arguments(function: Any) -> Any:
     """POLICY... or --all."""
-    function = click.option("--all", "every", is_flag=True, help="All policies.")(function)
+    function = click.option("--all", "every", is_flag=True, help="Apply to all policies.")(function)
     return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
 
 
@@ -115,8 +115,8 @@ def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> No
 def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
     """Pauses policies of the planner.
 
-    POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Running plans continue, and
-    plans that you start yourself are carried out.
+    POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Plans that are already running
+    continue, and you can still start plans yourself.
     """
     _set(options, pb.SetPlanningRequest(pause=_chosen(policies, every), dry_run=dry_run))
 
@@ -136,9 +136,13 @@ PERCENT = click.IntRange(1, 100)
 
 
 @click.option("--split-bytes", type=BYTES, help="Split shards that are larger than this.")
-@click.option("--merge-bytes", type=BYTES, help="Merge neighbours that are smaller than this together.")
-@click.option("--plans-max", type=click.IntRange(min=1), help="Maximum number of running plans.")
-@click.option("--copy-bytes-per-s", type=BYTES, help="Maximum rate of copies to one node, per second.")
+@click.option(
+    "--merge-bytes", type=BYTES, help="Merge neighbouring shards whose combined size is below this."
+)
+@click.option(
+    "--plans-max", type=click.IntRange(min=1), help="Maximum number of plans that run at the same time."
+)
+@click.option("--copy-bytes-per-s", type=BYTES, help="Maximum bytes per second that are copied to one node.")
 @click.option(
     "--replace-after", "replace_after_ms", type=MILLISECONDS,
     help="Replace the replicas of a node that has been down for this long.",
@@ -148,7 +152,7 @@ PERCENT = click.IntRange(1, 100)
 )
 @click.option("--idle-percent", type=PERCENT, help="... while another node's is less busy than this.")
 @click.option(
-    "--skew-percent", type=PERCENT, help="Allowed difference of a node from its share of data and leaders."
+    "--skew-percent", type=PERCENT, help="How far a node may deviate from its share of data and leaders."
 )
 @dry_run_option
 @cluster_options
@@ -157,9 +161,9 @@ def limits(
     copy_bytes_per_s: int | None, replace_after_ms: int | None, busy_percent: int | None,
     idle_percent: int | None, skew_percent: int | None, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Shows or sets the limits of the planner.
+    """Shows or sets the planner's limits.
 
-    Without an option it shows the limits and the paused policies.
+    Without options, it shows the current limits and the paused policies.
     """
     if replace_after_ms == 0:
         raise click.UsageError(
@@ -204,8 +208,8 @@ def _action_text(proposal: Proposal) -> str:
 def explain(options: Options) -> None:
     """Shows what the planner would do now, and why.
 
-    Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
-    changed.
+    Actions are listed in the order in which the planner would take them. For each policy that would do
+    nothing, the reason is shown. The command changes nothing.
     """
     found = ask(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
     if options.is_json:

@@ -62,7 +62,7 @@ _LOCATE = """
 # Find the shard of a key, and the address of its leader
 $ holdfast shard locate device/17/brightness
 
-# In a hashed namespace too
+# Find the shard of a key in a hashed namespace
 $ holdfast shard locate -n fleet SN-00042/brightness
 """
 
@@ -79,7 +79,7 @@ _REPLICA_COLUMNS = {
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "shard", "Lists and changes shards: key ranges and their replicas.", EXAMPLES)
+    group = noun(root, "shard", "Lists, splits, merges and moves shards.", EXAMPLES)
     verb(group, "list", _LIST)(list_shards)
     verb(group, "show", _SHOW)(show)
     verb(group, "locate", _LOCATE)(locate)
@@ -134,7 +134,7 @@ def show(options: Options, shard: int) -> None:
 @namespace_option
 @cluster_options
 def locate(options: Options, key: str, namespace: str) -> None:
-    """Finds the shard of a key."""
+    """Finds the shard that holds a key."""
     raw = parse_bytes(key)
     overview = read_overview(options)
     found = ShardMap(overview.epoch, overview.shards).locate(namespace, raw)

@@ -17,17 +17,17 @@ from holdfast_cli.output import parse_bytes, print_result
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
 
 _SPLIT = """
-# Split shard 2: keys from device/5 on go to a new shard
+# Split shard 2, so that the keys from device/5 onwards go to a new shard
 $ holdfast shard split 2 --at device/5
 
-# Split it into two parts with half the data, or half the load, each
+# Split it into two halves of equal size, or of equal load
 $ holdfast shard split 2 --middle
 $ holdfast shard split 2 --by-load
 
-# In a hashed namespace: hashes from 80... on go to a new shard
+# In a hashed namespace, move the hashes from 80... onwards to a new shard
 $ holdfast shard split 4 --at-hash 80
 
-# Show the shards that a split would make
+# Show the shards that a split would create
 $ holdfast shard split 2 --middle --dry-run
 """
 
@@ -94,10 +94,10 @@ def split(
     options: Options, shard: int, at: str | None, at_hash: bytes | None, middle: bool, by_load: bool,
     wait: bool, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Splits a shard into two.
+    """Splits a shard in two.
 
-    Both parts stay on the same nodes, so no data is copied. Writes to the shard pause for a moment. Keys of
-    one unit of the namespace are never separated.
+    Both parts stay on the same nodes, so no data is copied. Writes to the shard pause for a moment. Keys that
+    belong to the same unit (see `holdfast namespace create --unit`) are never separated.
     """
     if (at is not None) + (at_hash is not None) + middle + by_load != 1:
         raise click.UsageError("give one of --at KEY, --at-hash HEX, --middle, --by-load")
@@ -124,7 +124,7 @@ def split(
 def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -> None:
     """Merges two neighbouring shards.
 
-    SHARD and OTHER may be in any order, but must be on the same nodes.
+    You can give SHARD and OTHER in either order, but both shards must be on the same nodes.
     """
     if shard == other:
         raise click.UsageError("SHARD and OTHER are the same shard; give two neighbours")
@@ -142,7 +142,7 @@ def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -
 @click.argument("shard", type=ID)
 @click.option(
     "--to", "to_nodes", type=NODE_IDS, required=True,
-    help="The new nodes. The first one becomes the leader. With --from: one node.",
+    help="The nodes to move to. The first one becomes the leader. With --from, give only one.",
 )  # fmt: skip
 @click.option("--from", "from_node", type=ID, help="Move only the replica on this node.")
 @wait_option()
@@ -153,9 +153,9 @@ def move(
 ) -> None:
     """Moves a shard to other nodes.
 
-    The shard serves reads and writes while its data is copied.
+    The shard continues to serve reads and writes while its data is copied.
 
-    SHARD may also be the id of the placement group, which changes with every move.
+    SHARD may also be the id of the placement group. That id changes with every move.
     """
     if from_node is not None and len(to_nodes) != 1:
         raise click.UsageError("--from needs one node in --to, such as --from 3 --to 4")
@@ -178,7 +178,7 @@ def move(
 def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: bool) -> None:
     """Transfers the leadership of a shard to another replica.
 
-    Returns when the new leader leads.
+    The command returns once the new leader has taken over.
     """
     if dry_run:
         _print_transfer(options, shard, to_node)

@@ -40,16 +40,16 @@ if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import HotKey, Node
 
 EXAMPLES = """
-# The ten shards with the most writes in the last second
+# List the ten shards with the most writes in the last second
 $ holdfast shard top
 
-# The three largest shards
+# List the three largest shards
 $ holdfast shard top --by bytes --limit 3
 
 # Measure the write rate over ten seconds
 $ holdfast shard top --over 10s
 
-# The keys that are read and written most right now
+# List the hot keys, which are read and written most right now
 $ holdfast shard top --keys
 """
 
@@ -114,7 +114,9 @@ def _key_fields(hot: HotKey) -> Fields:
     return {**rates, "shard": hot.group, "namespace": hot.namespace, **bytes_field("key", hot.key or None)}
 
 
-@click.option("--keys", "of_keys", is_flag=True, help="List the busiest keys of the last second instead.")
+@click.option(
+    "--keys", "of_keys", is_flag=True, help="List the hot keys of the last second instead of shards."
+)
 @click.option("-n", "--namespace", help="Only this namespace.")
 @click.option(
     "--by", "order", type=click.Choice(list(ORDERS)), default="writes", show_default=True, help="Order."
@@ -131,12 +133,15 @@ def top(
 ) -> None:
     """Lists the busiest or largest shards.
 
-    A shard has no write rate if it was created during the measurement, or had no leader.
+    No write rate is shown for a shard that had no leader, or that was created during the measurement.
     """
     if of_keys:
         found = ask(options, lambda admin: _hot_keys(options, admin))
         keys = [each for each in found if namespace in (None, each.namespace)]
-        none = "no key stands out: one is listed from about 100 operations a second and 1 % of its shard's"
+        none = (
+            "no key stands out: a key is listed once it gets about 100 operations per second and 1 % of its"
+            " shard's operations"
+        )
         print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=none)
         return
     overview, rates = ask(options, lambda admin: _measure(admin, over_s))

@@ -24,7 +24,7 @@ def wait_option(default: bool = True) -> Callable[[Any], Any]:
     """--wait/--no-wait."""
     return click.option(
         "--wait/--no-wait", "wait", default=default,
-        help=f"Wait until it is done and show progress. Default: {'wait' if default else 'no-wait'}.",
+        help=f"Wait for completion and show progress. Default: {'wait' if default else 'no-wait'}.",
     )  # fmt: skip
 
 

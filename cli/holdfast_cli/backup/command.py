@@ -40,32 +40,30 @@ _CREATE = """
 # Back up the cluster, and keep the newest 14 backups
 $ holdfast backup create /var/backups/holdfast --keep 14
 
-# Encrypted, to an object store; this one needs the package s3fs
+# Write an encrypted backup to an object store; S3 needs the s3fs package
 $ holdfast backup create s3://bucket/holdfast --key-file backup.secret
 
-# After the loss of a majority: all that this node still has
+# After losing a quorum, save everything that this node still has
 $ holdfast backup create rescue --salvage --endpoints unix:/var/lib/holdfast/data/admin.sock
 """
 
 _RESTORE = """
-# See what it would bring
+# Show what would be restored
 $ holdfast backup restore /var/backups/holdfast --dry-run
 
-# Everything, from the newest backup, after `holdfast cluster init --restore`
+# Restore everything from the newest backup, after `holdfast cluster init --restore`
 $ holdfast backup restore /var/backups/holdfast
 
-# One namespace into a running cluster, beside the present one
+# Restore one namespace into a running cluster, under another name
 $ holdfast backup restore /var/backups/holdfast -n devices --as devices-old
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "backup", "Creates, checks and restores backups.", _CREATE)
+    group = noun(root, "backup", "Creates, verifies and restores backups.", _CREATE)
     verb(group, "create", _CREATE)(create_backup)
-    verb(group, "list", "# List the backups in a place\n$ holdfast backup list s3://bucket/holdfast")(
-        list_backups
-    )
+    verb(group, "list", "# List all backups\n$ holdfast backup list s3://bucket/holdfast")(list_backups)
     verb(group, "verify", "# Check the newest backup\n$ holdfast backup verify /var/backups/holdfast")(verify)
     verb(group, "restore", _RESTORE)(restore_backup)
 
@@ -73,7 +71,7 @@ def register(root: click.Group) -> None:
 _key_option = click.option(
     "--key-file",
     metavar="FILE",
-    help="The backup is encrypted with the key in this file: 64 hexadecimal digits.",
+    help="File with the backup's encryption key, as 64 hexadecimal digits.",
 )
 _FIELDS = (
     "cluster_id", "incarnation", "created_ms", "namespaces", "partial", "keys", "bytes", "user_count",
@@ -109,12 +107,18 @@ def _warn(*warnings: str) -> None:
 
 @click.argument("place")
 @click.option("-n", "--namespace", "only", multiple=True, help="Only this namespace. May be repeated.")
-@click.option("--keep", type=click.IntRange(min=1), help="Afterwards delete all but so many backups.")
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    help="After the backup, delete old ones so that only this many remain.",
+)
 @click.option(
     "--load", "load_percent", type=click.IntRange(1, 100), default=20,
-    help="Percent of its time that one node spends on it. Default: 20.",
+    help="Percentage of its time that a node may spend on the backup. Default: 20.",
 )  # fmt: skip
-@click.option("--salvage", is_flag=True, help="Also save shards without a majority, which may be stale.")
+@click.option(
+    "--salvage", is_flag=True, help="Also save shards that have no quorum. Their data may be stale."
+)
 @_key_option
 @cluster_options
 def create_backup(
@@ -126,17 +130,20 @@ def create_backup(
     salvage: bool,
     key_file: str | None,
 ) -> None:
-    """Backs up keys, namespaces and users while the cluster serves.
+    """Backs up keys, namespaces and users while the cluster continues to serve.
 
-    PLACE is a folder or a URL. The backup gets a new folder in it, whose name is printed. Each shard is saved
-    at one moment, and has every write that was acknowledged before the command started. It needs a
-    majority of each shard, but not of the placement group.
+    PLACE is a folder or a URL. The command creates a new folder in it for the backup, and prints that
+    folder's name. Each shard is saved as of a single moment, and includes every write that was acknowledged
+    before the command started. Every shard needs a quorum, but the placement group does not.
 
-    With --salvage, a shard without a majority is saved from its most advanced replica, or empty if none
-    answers. Warnings name these shards, and `restore` takes such a backup only by its own folder.
+    With --salvage, a shard without a quorum is saved from its most advanced replica, or as empty if no
+    replica answers. The command prints a warning for each such shard. `restore` never picks a salvaged backup
+    by itself, so you have to give it that backup's own folder.
     """
     if salvage and keep:
-        raise click.UsageError("--salvage excludes --keep: a salvaged backup must not replace whole ones")
+        raise click.UsageError(
+            "--salvage cannot be combined with --keep: a salvaged backup must not replace complete ones"
+        )
     where = _folder(place, key_file)
 
     async def work(admin: Connection) -> store.Folder:
@@ -165,7 +172,10 @@ def create_backup(
 @click.argument("place")
 @output_option
 def list_backups(options: Options, place: str) -> None:
-    """Lists the backups in a place, oldest first. Reads only their manifests, and needs no key."""
+    """Lists the backups in PLACE, oldest first.
+
+    It reads only their manifests, so it does not need the encryption key.
+    """
     found = inventory.survey(store.Folder(place))
     _warn(
         *(each.why for each in found if isinstance(each, inventory.Unusable) and each.state != "unfinished")
@@ -182,9 +192,10 @@ def list_backups(options: Options, place: str) -> None:
 @_key_option
 @output_option
 def verify(options: Options, backup: str, key_file: str | None) -> None:
-    """Reads a whole backup and checks it. Needs no cluster.
+    """Reads a whole backup and verifies it, without a cluster.
 
-    BACKUP is the folder of a backup, or a place: then its newest one is taken.
+    BACKUP is the folder of one backup. It may also be the place that holds your backups, in which case the
+    newest one is verified.
     """
     folder, doubt, warnings = inventory.newest(_folder(backup, key_file))
     _warn(*warnings, doubt)
@@ -192,22 +203,29 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     create.verify(folder, manifest)
     found = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
     _warn(*manifest.warnings)
-    print_line(options, found, f"{folder.shown} is whole: {_summary(found)}")
+    print_line(options, found, f"{folder.shown} is intact: {_summary(found)}")
 
 
 @click.argument("backup", required=False)
 @click.option("-n", "--namespace", "only", multiple=True, help="Only this namespace. May be repeated.")
-@click.option("--as", "new_name", metavar="NAME", help="With one -n: restore it under this name.")
-@click.option("--other-cluster", is_flag=True, help="Accept a backup of a cluster with another name.")
+@click.option(
+    "--as", "new_name", metavar="NAME", help="Restore the namespace under this name. Needs exactly one -n."
+)
+@click.option(
+    "--other-cluster",
+    is_flag=True,
+    help="Accept a backup that was taken from a cluster with a different name.",
+)
 @click.option(
     "--no-users", is_flag=True,
-    help="Leave out users, roles, tokens and revoked certificates. Rights stay as they are.",
+    help="Do not restore users, roles, tokens and revoked certificates. Access control stays as it is.",
 )  # fmt: skip
 @click.option(
     "--replace-users", is_flag=True,
-    help="Restore users, roles and tokens in place of the cluster's, and turn rights on if it has them on.",
+    help="Replace the cluster's users, roles and tokens with the backup's, and turn access control on if it"
+    " is on in the backup.",
 )  # fmt: skip
-@click.option("--abort", is_flag=True, help="End an unfinished restore, and leave its namespaces empty.")
+@click.option("--abort", is_flag=True, help="Abort an unfinished restore, and leave its namespaces empty.")
 @_key_option
 @dry_run_option
 @cluster_options
@@ -215,11 +233,13 @@ def restore_backup(
     options: Options, backup: str | None, only: tuple[str, ...], new_name: str | None, other_cluster: bool,
     no_users: bool, replace_users: bool, abort: bool, key_file: str | None, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Restores namespaces that are empty or do not exist.
+    """Restores a backup into namespaces that are empty or do not exist yet.
 
-    BACKUP is the folder of a backup, or a place: then its newest one is taken, unless that would be a guess.
-    All nodes must be up. After `cluster init --restore`, users, roles, tokens and the planner's settings
-    are restored too.
+    BACKUP is the folder of one backup. It may also be the place that holds your backups, in which case the
+    newest one is used. If it is unclear which backup you want, the command asks you to name one.
+
+    All nodes must be up. After `cluster init --restore`, the command also restores users, roles, tokens and
+    the planner's settings.
     """
     if abort == (backup is not None) or (abort and (dry_run or only)):
         raise click.UsageError("give a BACKUP, or --abort alone")
@@ -258,5 +278,5 @@ def _restored(found: Fields) -> str:
         f" {', '.join(found['namespaces'])} from {found['backup']} (incarnation {found['incarnation']}),"
         f" {'with ' + count_text(found['user_count'], 'user') if found['users'] else 'without users'}"
         f"{settings and ', with the access settings of ' + settings};"
-        f" rights {'would be' if is_dry else 'are'} {'on' if found['rights_enabled'] else 'off'}"
+        f" access control {'would be' if is_dry else 'is'} {'on' if found['rights_enabled'] else 'off'}"
     )

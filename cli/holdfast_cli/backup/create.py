@@ -74,8 +74,9 @@ def _unstored(catalog: pb.Catalog) -> list[str]:
     """Warns of writes that may be neither in the backup nor in a database."""
     return [
         f"consumer {each.name} of namespace {space.name} had not stored"
-        f" {'an unknown number of changes' if space.uncounted_shards else count_text(count, 'change')}. The"
-        " backup has no queues, so it lacks the removals among them, and the values that were evicted"
+        f" {'an unknown number of changes' if space.uncounted_shards else count_text(count, 'change')}."
+        " Backups do not include queues, so this one lacks the removals among those changes, and any values"
+        " that were evicted"
         for space in catalog.namespaces
         for each in space.consumers
         if each.stores and ((count := each.figures.keys + each.figures.refused) or space.uncounted_shards)
@@ -152,7 +153,10 @@ class _Imaging:
     def _adopt(self, known: pb.GetCatalogResponse) -> None:
         staged = known.restore.staged  # they have no keys of their own yet, and are left out
         if known.restore.whole_cluster or set(self._only).intersection(staged):
-            message = "a restore of these keys is awaited or unfinished: see `holdfast backup restore`"
+            message = (
+                "these keys are waiting for a restore, or their restore is unfinished: see"
+                " `holdfast backup restore`"
+            )
             raise error(Reason.CONDITION_FAILED, message)
         if (known.catalog.incarnation or 1) != (self._known.catalog.incarnation or 1):
             raise error(Reason.CONDITION_FAILED, "the cluster was created again during the backup")

@@ -53,7 +53,7 @@ class Key:
         except OSError as problem:
             raise CommandError(f"cannot read the key file: {problem.strerror}. {advice}") from None
         if not re.fullmatch(rb"[0-9A-Fa-f]{64}", text):
-            raise CommandError(f"the key file holds no key: {advice}")
+            raise CommandError(f"the key file does not contain a key: {advice}")
         return cls(bytes.fromhex(text.decode()))
 
     def encryptor(self, context: bytes) -> Cobblestone256Encryptor:

@@ -108,7 +108,7 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
     broken = [each for each in found if isinstance(each, Unusable) and each.state != "unfinished"]
     if len({each.summary.cluster_id for each in found if isinstance(each, Backup)}) > 1:
         raise CommandError(
-            f"{place.shown} has backups of several clusters: name one of `holdfast backup list`"
+            f"{place.shown} has backups of several clusters: choose one from `holdfast backup list`"
         )
     if not whole and not broken:
         raise CommandError(
@@ -145,7 +145,7 @@ def _doubt_about(best: Backup, whole: list[Backup], place: Folder, namespaces: C
         elif _dwarfs(other.summary, own, namespaces):
             what = "a newest backup that is empty or nearly so, and a full one before it"
         elif other.summary.rights_enabled and not own.rights_enabled:
-            what = "a newest backup with rights off, and one with rights on before it"
+            what = "a newest backup with access control off, and an earlier one with access control on"
         else:
             continue
         return _doubt(place, what, [other, best], namespaces)
@@ -156,11 +156,12 @@ def _doubt(place: Folder, what: str, candidates: list[Backup], namespaces: Colle
     lines = (
         f"\n  {folder.shown}: incarnation {summary.incarnation},"
         f" {count_text(summary.keys_in(namespaces), 'key')}, {count_text(summary.users, 'user')},"
-        f" rights {'on' if summary.rights_enabled else 'off'}"
+        f" access control {'on' if summary.rights_enabled else 'off'}"
         for folder, summary in candidates
     )
     return (
-        f"{place.shown} has {what}. Name one of these, or another of `holdfast backup list`:{''.join(lines)}"
+        f"{place.shown} has {what}. Choose one of these, or another from"
+        f" `holdfast backup list`:{''.join(lines)}"
     )
 
 

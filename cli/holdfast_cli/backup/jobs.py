@@ -1,4 +1,4 @@
-"""What a restore does with jobs: those of the backup come back paused, and never replace others.
+"""What a restore does with jobs: the backup's jobs come back paused, and never replace others.
 
 A running job would write the old values of a backup over newer rows, perhaps from a copy made for a test.
 """
@@ -53,7 +53,7 @@ async def choose(
 def of_other_namespaces(
     pages: Iterable[tuple[pb.Records, int]], names: Mapping[str, str], saved: pb.Catalog, present: pb.Catalog
 ) -> tuple[list[str], list[str]]:
-    """The paths of the jobs whose namespace's name will be that of another, and notes for the operator.
+    """The paths of the jobs whose namespace name will belong to another one, and notes for the operator.
 
     The administrators of that one could read their settings, and resume them.
     """
@@ -72,8 +72,8 @@ def of_other_namespaces(
     )
     found = [each.job for each in entries_in(items) if is_of_other(each.job)]
     return [job.path for job in found], [
-        f"the jobs of {name} are not restored: they are of another namespace of this name, and come back only"
-        " with that one"
+        f"the jobs of {name} are not restored: they belong to another namespace with this name, and can only"
+        " be restored with that one"
         for name in sorted({job.namespace for job in found})
     ]
 

@@ -62,7 +62,7 @@ class Summary(NamedTuple):
     """What can be read of a backup without its key.
 
     Attributes:
-        created_ms, cluster_time_ms: by the clock of the machine that made it, and by that of the shards.
+        created_ms, cluster_time_ms: by the clock of the machine that made it, and by the shards' clock.
         keys: by namespace. log_indexes: by group.
         key_id: None if it is not encrypted.
     """
@@ -151,7 +151,7 @@ class Manifest(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes, key: Key | None) -> Manifest:
-        """key: that of its summary. Raises ValueError with the end of a sentence about the file."""
+        """key: the key for its summary. Raises ValueError with the end of a sentence about the file."""
         document = _checked(data)
         with _parsing():
             if key is not None:
@@ -179,7 +179,7 @@ def _parsing() -> Iterator[None]:
     except NotAuthenticError:
         raise ValueError("was changed by someone without its key") from None
     except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError):
-        raise ValueError("is cut, damaged, or not that of a Holdfast backup") from None
+        raise ValueError("is truncated, damaged, or does not belong to a Holdfast backup") from None
 
 
 def _checked(data: bytes) -> dict[str, Any]:

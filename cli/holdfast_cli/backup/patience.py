@@ -1,4 +1,4 @@
-"""Repeats the steps of a backup or a restore while elections and reshapes make them fail."""
+"""Retries the steps of a backup or a restore while elections and reshapes make them fail."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast_cli.commands import note
 
 PATIENCE_TIMEOUTS = 6
-"""A step is repeated for this many times --timeout."""
+"""A step is retried for this many times --timeout."""
 ELECTION_S = 3.0
-"""A failure that lasts longer is reported while the step is still repeated."""
+"""A failure that lasts longer is reported while the step is still being retried."""
 POLICY = replace(
     retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
 )
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False) -> T:
-    """Repeats a step, which gets the number of its attempt, while its failure may pass.
+    """Retries a step, which gets the number of its attempt, while its failure may be transient.
 
     is_first: silent endpoints end it immediately. Later they have answered before, and may do so again.
     """

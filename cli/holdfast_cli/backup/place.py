@@ -42,7 +42,7 @@ def _problem(place: str) -> str:
     if has_token(place):
         return "the place contains an API token: save that in a file, and give --token-file FILE"
     if "::" in place:
-        return f"the place is a chain of URLs (::): give that of the store alone, such as {_EXAMPLE}"
+        return f"the place is a chain of URLs (::): give only the URL of the store, such as {_EXAMPLE}"
     if _PARAMETER.search(place) or (url and _has_credentials(*url.groups())):
         return (
             "the place has credentials or parameters, which other users and logs would see: give them in the"
@@ -63,7 +63,7 @@ def _has_credentials(scheme: str, authority: str, path: str) -> bool:
 
 def _url_problem(scheme: str, authority: str) -> str:
     if scheme == "memory":
-        return "a backup in memory would end with this command: give a folder or the URL of a store"
+        return "a backup in memory would be lost when this command exits: give a folder or the URL of a store"
     if scheme in _LOCAL:
         return "the URL of a folder has three slashes, as in file:///var/backups" if authority else ""
     if not authority and scheme != "hdfs":  # its host may be in Hadoop's configuration

@@ -3,7 +3,7 @@
 Invariants:
 - The cluster is not changed before every file was read and every namespace was found empty.
 - Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
-  repeated or aborted.
+  retried or aborted.
 """
 
 from __future__ import annotations
@@ -39,12 +39,13 @@ WRITES_IN_FLIGHT = 4
 REVISIONS_AFTER_BACKUP = 1 << 32
 """More than a shard has used between a backup and its loss. It counts if this machine's clock is behind."""
 UNFINISHED = (
-    "namespaces that were closed stay so: repeat the command, or run `holdfast backup restore --abort`"
+    "the namespaces that were closed for the restore stay closed: run the command again, or run"
+    " `holdfast backup restore --abort`"
 )
 
 
 class _Work(NamedTuple):
-    """What a restore brings. names: as for `restore`. users: they replace those of the cluster."""
+    """What a restore brings. names: as for `restore`. users: they replace the cluster's users."""
 
     folder: Folder
     manifest: Manifest
@@ -98,7 +99,9 @@ async def restore(
     if saved.access_enabled and any(
         node.tls not in ("", "require") for node in (await survey.nodes(admin))[0]
     ):
-        raise _refused("the backup has rights on, which need TLS on all nodes: set it up, or add --no-users")
+        raise _refused(
+            "the backup has access control on, which needs TLS on all nodes: set up TLS, or add --no-users"
+        )
     _check_no_consumers(names.values(), known)
     steps = _Steps(admin, known)
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
@@ -148,7 +151,7 @@ async def abort(admin: Connection) -> list[str]:
     """Ends an unfinished restore. Returns its namespaces, which are empty and open again."""
     known = await _catalog(admin, is_first=True)
     if not known.restore.id:
-        raise _refused("no restore is unfinished")
+        raise _refused("there is no unfinished restore")
     if not known.restore.staged:  # possible while a node is down
         await repeatable(admin, Admin.end_restore, pb.EndRestoreRequest(id=known.restore.id, abort=True))
         return list(known.restore.namespaces)
@@ -171,7 +174,7 @@ async def _catalog(admin: Connection, *, is_first: bool = False) -> pb.GetCatalo
 def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: bool) -> None:
     if saved.cluster_id != present.cluster_id and not other_cluster:
         raise _refused(
-            f"the backup is of cluster {saved.cluster_id!r}, this is {present.cluster_id!r}: if that"
+            f"the backup is from cluster {saved.cluster_id!r}, but this is {present.cluster_id!r}: if that"
             " is intended, add --other-cluster"
         )
     if saved.feature_level > present.feature_level:
@@ -252,7 +255,7 @@ class _Steps:
         self._map = wire.shard_map((await _catalog(self._admin)).map)
 
     async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
-        """Replaces a namespace by that of the backup. Its shards have the same ranges, so the keys fit."""
+        """Replaces a namespace with the backup's copy. Its shards have the same ranges, so the keys fit."""
         manifest, name = work.manifest, work.names[saved.name]
         found = pieces(manifest.images, saved.name)
         namespace = placement_pb2.Namespace()

@@ -1,6 +1,6 @@
 """What a restore does with the users and the access settings of a backup.
 
-Invariant: keys that rights or revocations protected come into a cluster without them, and users are left
+Invariant: keys that permissions or revocations protected come into a cluster without them, and users are left
 behind, only if asked.
 """
 
@@ -37,22 +37,25 @@ def brings_users(
     is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
     rows = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:
-        problem = "the backup has rights on and this cluster has them off, so anyone could read its keys"
+        problem = (
+            "the backup has access control on and this cluster has it off, so anyone could read the restored"
+            " keys"
+        )
     elif is_other and any(key.startswith(_REVOKED) and key not in present.access for key in saved.access):
-        problem = "the backup has revoked certificates that this cluster would let in"
+        problem = "the backup has revoked certificates that this cluster would accept"
     elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in rows):
         problem = "the backup has users, roles or tokens that this cluster lacks"
     else:
         return False
     raise error(
         Reason.CONDITION_FAILED,
-        f"{problem}, and the nodes do not wait for a restore (--restore). Add --replace-users to put the"
-        " backup's users in place of the cluster's, or --no-users to restore only the keys",
+        f"{problem}, and the nodes are not waiting for a restore (--restore). Add --replace-users to replace"
+        " the cluster's users with the backup's, or --no-users to restore only the keys",
     )
 
 
 def afterwards(saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool) -> tuple[bool, list[str]]:
-    """Whether rights are on after the restore, and notes for the operator. users: see `brings_users`."""
+    """Whether access control is on afterwards, and notes for the operator. users: see `brings_users`."""
     if not known.restore.founder_only:
         return (users and saved.access_enabled) or known.catalog.access_enabled, []
     if not users:
@@ -83,6 +86,6 @@ def namespace_settings(
 
 
 def add_settings(catalog: pb.Catalog, settings: list[access_pb2.NamespaceAccess]) -> None:
-    """Puts the settings among the rows that replace those of the cluster."""
+    """Puts the settings among the rows that replace the cluster's rows."""
     for each in settings:
         catalog.access[_SETTINGS + each.name] = each.SerializeToString()

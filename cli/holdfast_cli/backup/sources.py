@@ -32,7 +32,7 @@ class Sources:
         self._applied: dict[tuple[int, int], int] = {}  # by group and node
 
     async def catalog(self) -> pb.GetCatalogResponse:
-        """That of the placement leader, or else the newest copies that the nodes have."""
+        """The placement leader's catalog, or else the newest copies that the nodes have."""
         await self._find_socket()
         if self.salvage:
             replicas = (await survey.replicas(self._admin, await self._nodes())).found
@@ -51,11 +51,16 @@ class Sources:
         if not (copies := await self._copies()):
             raise self._no_leader
         known = _newest(copies)
-        self.warnings = [f"map and rights are the nodes' own copies, because {self._no_leader.message}"]
+        self.warnings = [
+            f"the shard map and permissions are the nodes' own copies, because {self._no_leader.message}"
+        ]
         if known.catalog.access_enabled and not known.catalog.access:
-            self.warnings.append("no node has a copy of the rights: a restore turns them on without any user")
+            self.warnings.append(
+                "no node has a copy of the permissions: restoring this backup turns access control on"
+                " without any user"
+            )
         if not all(space.replicas for space in known.catalog.namespaces):
-            self.warnings.append("the copies are of an older release, and lack --replicas and --unit")
+            self.warnings.append("the copies are from an older release, and lack --replicas and --unit")
         return known
 
     async def _find_socket(self) -> None:
@@ -98,7 +103,7 @@ class Sources:
 
 
 def _newest(copies: list[pb.GetCatalogResponse]) -> pb.GetCatalogResponse:
-    """The newest map, with the splits, merges and moves that any node has seen since; the newest rights."""
+    """The newest permissions and map, with the splits, merges and moves that any node has seen since."""
     known = pb.GetCatalogResponse()
     known.CopyFrom(max(copies, key=lambda copy: (copy.map.epoch, copy.catalog.HasField("planning"))))
     shards = wire.shard_map(known.map)

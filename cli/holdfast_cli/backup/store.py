@@ -76,7 +76,7 @@ class Folder:
 
     Attributes:
         key: of all that is written and read here, except summaries. None: no encryption.
-        named_cluster, named_ms: from the folder's name; empty and 0 if it is not that of a backup.
+        named_cluster, named_ms: from the folder's name; empty and 0 if it is not a backup's name.
     """
 
     def __init__(self, url: str, key: Key | None = None) -> None:
@@ -207,11 +207,13 @@ class Folder:
             except FileNotFoundError:
                 raise DamagedBackupError(f"{where} is missing") from None
             except (EOFError, gzip.BadGzipFile, zlib.error, WireError):
-                raise DamagedBackupError(f"{where} is cut or damaged") from None
+                raise DamagedBackupError(f"{where} is truncated or damaged") from None
             except NotAuthenticError:
-                raise DamagedBackupError(f"{where} is cut, damaged or another shard's file") from None
+                raise DamagedBackupError(
+                    f"{where} is truncated, damaged or belongs to another shard"
+                ) from None
         if (counted.size, counted.digest.hexdigest(), keys) != (image.size, image.sha256, image.keys):
-            raise DamagedBackupError(f"{where} is damaged or of another backup: its checksum differs")
+            raise DamagedBackupError(f"{where} is damaged or belongs to another backup: its checksum differs")
 
 
 class _Counted:

@@ -1,7 +1,7 @@
 """A certificate authority in a folder: ca.key signs, and ca.crt holds every CA that is trusted.
 
-Keys are ECDSA P-256, which every TLS library supports. Each file is replaced at once, and only its owner can
-read a key. Invariant: ca.crt always contains the certificate of ca.key, also after an interrupted rotation.
+Keys are ECDSA P-256, which every TLS library supports. Each file is replaced atomically, and only its owner
+can read a key. Invariant: ca.crt always contains ca.key's certificate, even after an interrupted rotation.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Authority:
         return self._issue(stem, name, [uri], valid_for, None, is_node=False)
 
     def renew(self, file: Path, valid_for: timedelta) -> Path:
-        """Issues a certificate again. That of a client or device names the keys that it has had."""
+        """Issues a certificate again. A client or device certificate lists its earlier keys."""
         old, fields, now = describe(file)[0], fields_of(encoded(file)), datetime.now(UTC)
         if old["hosts"]:
             return self.issue(file.stem, old["name"], old["hosts"], valid_for)
@@ -106,10 +106,10 @@ class Authority:
         return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, renewals=renewals)
 
     def write_crl(self, file: Path, revoked: Sequence[Path]) -> tuple[datetime, list[Path]]:
-        """Writes a revocation list. Returns its end, and the certificates that it cannot shut out.
+        """Writes a revocation list. Returns its end, and the certificates that it cannot revoke.
 
         A broker refuses all clients of a CA whose list has expired or is missing. So a list lasts as long as
-        its CA, and the file keeps those of earlier CAs, which can sign no more.
+        its CA, and the file keeps the lists of earlier CAs, which can no longer sign.
         """
         (ca, key), now = self._signer(), datetime.now(UTC)
         if ca.not_valid_after_utc <= now:
@@ -179,13 +179,11 @@ class Authority:
                 " `holdfast certs ca`"
             ) from None
         except (ValueError, TypeError):
-            raise CommandError(
-                f"{self.key_file} is not a private key in PEM form without a password"
-            ) from None
+            raise CommandError(f"{self.key_file} is not an unencrypted private key in PEM format") from None
         for ca in read(self.bundle):
             if ca.public_key() == key.public_key():
                 return ca, key
-        raise CommandError(f"{self.key_file} is the key of no certificate in {self.bundle}")
+        raise CommandError(f"{self.key_file} does not match any certificate in {self.bundle}")
 
 
 def read(file: Path) -> list[x509.Certificate]:
@@ -194,7 +192,7 @@ def read(file: Path) -> list[x509.Certificate]:
         with file.open("rb") as source:
             return x509.load_pem_x509_certificates(source.read(FILE_BYTES_MAX))
     except ValueError:
-        raise CommandError(f"{file} has no certificate in PEM form (-----BEGIN CERTIFICATE-----)") from None
+        raise CommandError(f"{file} has no certificate in PEM format (-----BEGIN CERTIFICATE-----)") from None
 
 
 def _lists_in(file: Path) -> list[x509.CertificateRevocationList]:
@@ -203,7 +201,7 @@ def _lists_in(file: Path) -> list[x509.CertificateRevocationList]:
     with contextlib.suppress(ValueError):
         if not _CRL.sub(b"", data).strip():
             return [x509.load_pem_x509_crl(block) for block in _CRL.findall(data)]
-    raise CommandError(f"{file} exists, and is no revocation list: give another name")
+    raise CommandError(f"{file} already exists and is not a revocation list: give another name")
 
 
 def encoded(file: Path) -> bytes:
@@ -260,12 +258,16 @@ def _name_text(name: x509.Name) -> str:
 def alternative_name(text: str) -> x509.GeneralName:
     """How a certificate names a host. Raises CommandError."""
     if text.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 - it is refused
-        raise CommandError(f"nobody connects to {text}: give the hosts under which the node is reached")
+        raise CommandError(
+            f"clients cannot connect to {text}: give the names or addresses at which the node is reached"
+        )
     with contextlib.suppress(ValueError):
         return x509.IPAddress(ipaddress.ip_address(text.strip("[]")))
     name = text.lower().removesuffix(".")
     if not _DNS_NAME.fullmatch(name):
-        raise CommandError(f"{text!r} is no host name or IP address: give each host alone, without a port")
+        raise CommandError(
+            f"{text!r} is not a host name or IP address: give each host separately, without a port"
+        )
     return x509.DNSName(name)
 
 

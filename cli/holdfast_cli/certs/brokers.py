@@ -1,4 +1,4 @@
-"""What only the folder of a CA shows about devices at an MQTT broker: who is shut out, and who expires.
+"""What only the folder of a CA shows about devices at an MQTT broker: who is revoked, and who expires.
 
 A cluster revokes keys and names, but a broker needs serial numbers. So both cover only the folder's
 certificates, present and replaced.
@@ -45,10 +45,13 @@ def write_crl(options: Options, signer: authority.Authority, file: Path) -> None
         "file": str(file), "revoked": [str(each) for each in listed if each not in left_out],
         "valid_until": until.isoformat(),
     }  # fmt: skip
-    done = f"{file} shuts out {count_text(len(listed) - len(left_out), 'certificate')}"
+    done = f"{file} revokes {count_text(len(listed) - len(left_out), 'certificate')}"
     print_result(options, found, done, "Next: install it as the broker's crlfile, and restart the broker")
     if unknown:
-        note(f"warning: {signer.folder} has no certificate of {_some(unknown)}, so the list has none")
+        note(
+            f"warning: {signer.folder} has no certificate for {_some(unknown)}, so the list cannot include"
+            " one"
+        )
     if left_out:
         raise CommandError(
             f"the broker still accepts {_some([str(each) for each in left_out])}: an earlier CA has issued"
@@ -68,7 +71,7 @@ def metrics(folder: Path, cluster: str) -> str:
             until = fields_of(authority.encoded(Path(fields["file"]))).valid_until
             ends["replaced" if is_replaced else "devices"].append(until)
     if "devices" not in ends:
-        raise CommandError(f"{folder} has no certificate of a device: give the folder of their CA with --dir")
+        raise CommandError(f"{folder} has no device certificates: give the folder of their CA with --dir")
     label = json.dumps(cluster, ensure_ascii=False)
     lines = [f'{METRIC}{{cluster={label},of="{whose}"}} {min(ends[whose]):.0f}' for whose in ends]
     return "\n".join([f"# TYPE {METRIC} gauge", *lines])

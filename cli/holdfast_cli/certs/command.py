@@ -32,72 +32,72 @@ from holdfast_cli.safe_files import locked
 NODE_NAME = "holdfast-node"
 
 EXAMPLES = """
-# A CA, and certificates for a node and for yourself, in ./certs
+# Create a CA, a node certificate and a client certificate for yourself, in ./certs
 $ holdfast certs ca
 $ holdfast certs node --id 1 cache-1.example.com 10.0.0.1
 $ holdfast certs client admin
 """
 
 _CA = """
-# Make ./certs/ca.crt and ca.key
+# Create ./certs/ca.crt and ca.key
 $ holdfast certs ca
 
-# Replace the CA. After each command, install the changed files on all nodes and clients
+# Rotate the CA. After each command, install the changed files on all nodes and clients
 $ holdfast certs ca --rotate
 $ holdfast certs renew
 $ holdfast certs ca --retire
 """
 
 _NODE = """
-# For node 1, with every host under which it is reached
+# Issue a certificate for node 1, with every name and address at which it is reached
 $ holdfast certs node --id 1 cache-1.example.com 10.0.0.1
 
-# For a node that joins, and has no id yet
+# Issue one for a joining node that has no id yet
 $ holdfast certs node --file cache-4 cache-4.example.com
 """
 
 _CLIENT = """
-# Make ./certs/billing.crt and billing.key
+# Create ./certs/billing.crt and billing.key
 $ holdfast certs client billing
 
-# For one device, and for a fleet. The user lamps has the permission device
+# Issue certificates for one device, or for a fleet. The user lamps has the `device` permission
 $ holdfast certs client lamps --device a4:cf:12:00:00:01
 $ holdfast certs client lamps --devices names.txt > files.jsonl
 
-# For the nodes and for an MQTT broker
+# Issue a certificate that works both with the nodes and with an MQTT broker
 $ holdfast certs client lamps --device lamp-17 --mqtt
 """
 
 _RENEW = """
-# Issue all certificates of ./certs again
+# Renew all certificates in ./certs
 $ holdfast certs renew
 
-# Only that of node 1
+# Renew only the certificate of node 1
 $ holdfast certs renew node-1
 """
 
 _SHOW = """
-# Show all certificates of ./certs
+# Show all certificates in ./certs
 $ holdfast certs show
 
 # Show one file
 $ holdfast certs show /etc/holdfast/node.crt
 
-# Tell Prometheus when the first certificate of a device of the cluster blue expires
+# Export the earliest expiry of a device certificate to Prometheus, for the cluster blue
 $ holdfast certs show --metrics blue --dir broker-certs > devices.prom
 """
 
 _REVOKE = """
-# Shut out a certificate
+# Revoke a certificate
 $ holdfast certs revoke certs/billing.crt
 
-# The same by its key, from `certs show -o json` or the audit log
+# Revoke it by its key, which you find in `certs show -o json` or the audit log
 $ holdfast certs revoke 7d865e959b2466918c9863afca942d0fb89d7c9ac0c99bafc3749504ded97730
 
-# After a renewal: shut out all earlier certificates of this name
+# After a renewal, revoke all earlier certificates with this name
 $ holdfast certs revoke --earlier certs/billing.crt
 
-# Shut out a device, whatever certificates and tokens it has
+# Revoke all certificates and tokens of a device
 $ holdfast certs revoke --device lamp-17
 """
 
@@ -108,16 +108,16 @@ $ holdfast certs crl crl.pem --dir broker-certs
 
 _folder_option = click.option(
     "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
-    help="Folder of the CA and the certificates. Default: ./certs.",
+    help="Folder with the CA and the certificates. Default: ./certs.",
 )  # fmt: skip
 _DAYS = click.IntRange(1, 36_500)
-_days_option = click.option("--days", type=_DAYS, default=365, help="How long it is valid. Default: 365.")
+_days_option = click.option("--days", type=_DAYS, default=365, help="Validity in days. Default: 365.")
 _replace_option = click.option("--replace", is_flag=True, help="Replace the files if they exist.")
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "certs", "Makes and revokes certificates for TLS.", EXAMPLES)
+    group = noun(root, "certs", "Issues and revokes TLS certificates.", EXAMPLES)
     verb(group, "ca", _CA)(ca)
     verb(group, "node", _NODE)(node)
     verb(group, "client", _CLIENT)(client)
@@ -125,19 +125,20 @@ def register(root: click.Group) -> None:
     verb(group, "show", _SHOW)(show)
     verb(group, "revoke", _REVOKE)(revoke)
     verb(group, "revoked", "# List the revoked keys\n$ holdfast certs revoked")(revoked)
-    verb(group, "unrevoke", "# Let it in again\n$ holdfast certs unrevoke certs/billing.crt")(unrevoke)
+    verb(group, "unrevoke", "# Undo a revocation\n$ holdfast certs unrevoke certs/billing.crt")(unrevoke)
     verb(group, "crl", _CRL)(crl)
 
 
-@click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, and keep trusting the old one.")
+@click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, but keep trusting the old one.")
 @click.option("--retire", is_flag=True, help="Stop trusting earlier CAs.")
-@click.option("--days", type=_DAYS, default=3650, help="How long it is valid. Default: 3650.")
+@click.option("--days", type=_DAYS, default=3650, help="Validity in days. Default: 3650.")
 @_folder_option
 @output_option
 def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) -> None:
-    """Makes a certificate authority, or replaces it.
+    """Creates a certificate authority (CA), or rotates it.
 
-    Nodes and clients need ca.crt. Keep ca.key away from them: it can make any certificate.
+    Nodes and clients need ca.crt. Do not give them ca.key, because anyone who has it can issue any
+    certificate.
     """
     if rotate and retire:
         raise click.UsageError("--rotate and --retire are separate steps")
@@ -157,7 +158,7 @@ def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) ->
 
 
 @click.argument("hosts", nargs=-1, required=True)
-@click.option("--id", "number", type=click.IntRange(1, 65_535), help="Only the node with this id can use it.")
+@click.option("--id", "number", type=click.IntRange(1, 65_535), help="Restrict it to the node with this id.")
 @click.option(
     "--file", "stem", metavar="NAME", help="Write NAME.crt and NAME.key. Default: node-ID, or node."
 )
@@ -169,9 +170,9 @@ def node(
     options: Options, hosts: tuple[str, ...], number: int | None, stem: str | None, days: int, replace: bool,
     folder: Path,
 ) -> None:  # fmt: skip
-    """Makes the certificate of a node.
+    """Issues a certificate for a node.
 
-    HOSTS are the names and IP addresses under which nodes and clients reach it.
+    HOSTS are the names and IP addresses at which other nodes and clients reach it.
     """
     suffix = f"-{number}" if number else ""
     _print(options, [_issue(folder, stem or f"node{suffix}", NODE_NAME + suffix, hosts, days, replace)])
@@ -185,8 +186,8 @@ def node(
 @device_options
 @click.option(
     "--mqtt", is_flag=True,
-    help="Make the device's name the common name, for a broker. Finish an upgrade first: nodes of earlier"
-    " releases take it for a user.",
+    help="Use the device's name as the common name, which an MQTT broker needs. If an upgrade is in"
+    " progress, finish it first, because older nodes mistake this name for a user.",
 )  # fmt: skip
 @_days_option
 @_replace_option
@@ -196,11 +197,13 @@ def client(
     options: Options, name: str, device: str | None, devices: Path | None, mqtt: bool, days: int,
     replace: bool, folder: Path,
 ) -> None:  # fmt: skip
-    """Makes the certificate of the user NAME: NAME.crt and NAME.key.
+    """Issues a client certificate (mTLS) for the user NAME, as NAME.crt and NAME.key.
 
-    A NAME that no user can have is that of a device, whose user is the one with * that covers it. The files
-    of a device get a name that suits every file system. With --devices it prints a line of JSON for each, and
-    keeps the files that exist.
+    If NAME is not a valid user name, it is treated as the name of a device, which authenticates as the
+    wildcard user (such as `device-*`) that matches it. A device's files get names that are valid on every
+    file system.
+
+    With --devices the command prints one line of JSON for each device, and keeps files that already exist.
     """
     named = [subjects.subject_of(name, each, for_broker=mqtt) for each in names_of(name, device, devices)]
     if devices is not None:
@@ -210,20 +213,21 @@ def client(
     elif mqtt:
         raise click.UsageError("--mqtt is for devices: add --device NAME or --devices FILE")
     elif USER_PATTERN.fullmatch(name):
-        raise click.UsageError(f"{name} stands for many: add --device NAME or --devices FILE")
+        raise click.UsageError(f"{name} is a wildcard user: add --device NAME or --devices FILE")
     elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
         subject = subjects.subject_of("", name, for_broker=False)
         _print(options, [_issue_for_device(folder, subject, days, replace)])
         remark(
             options,
-            f"no user can have the name {name!r}, so the certificate reaches only this device's document",
+            f"{name!r} is not a valid user name, so the certificate gives access only to this device's"
+            " document",
         )
     elif name.lower().startswith(NODE_NAME):
         raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
     else:
         _print(options, [_issue(folder, name, name, (), days, replace)])
     if not all(subject.suits_broker for subject in named):
-        remark(options, "this is for the nodes. For an MQTT broker too, add --mqtt")
+        remark(options, "this certificate is for the nodes. To use it with an MQTT broker too, add --mqtt")
 
 
 @click.argument("names", nargs=-1)
@@ -231,10 +235,11 @@ def client(
 @_folder_option
 @cluster_options
 def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> None:
-    """Issues certificates again, with new keys. By default all of the folder.
+    """Renews certificates with new keys. By default it renews all certificates in the folder.
 
-    The earlier certificates stay valid, and are kept in the subfolder `replaced`. A revoked one is not
-    renewed: the folder knows those that were revoked from it, and a named cluster is asked for the others.
+    The earlier certificates stay valid, and are kept in the subfolder `replaced`. Revoked certificates are
+    not renewed. The folder records the revocations that were made from it, and if you specify a cluster, the
+    command also asks the cluster for other revocations.
     """
     with _opened(folder) as signer:
         named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
@@ -242,8 +247,8 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
         revoked = revocations.revoked_among(options, old.values(), folder)
         if refused := [str(file) for file, fields in old.items() if fields["key"] in revoked]:
             message = (
-                f"revoked, and so not renewed: {', '.join(refused)}. To let its holder in again, make a new"
-                " certificate with `holdfast certs client NAME --replace` or `certs node --replace`"
+                f"revoked, and so not renewed: {', '.join(refused)}. To give its holder access again, issue"
+                " a new certificate with `holdfast certs client NAME --replace` or `certs node --replace`"
             )
             if named:
                 raise CommandError(message)
@@ -259,12 +264,13 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option(
     "--metrics", "cluster", metavar="CLUSTER",
-    help="Print the first expiry among the folder's devices for Prometheus, with this label `cluster`.",
+    help="Print the earliest expiry of a device certificate in the folder as a Prometheus metric, with this"
+    " value for the label `cluster`.",
 )  # fmt: skip
 @_folder_option
 @output_option
 def show(options: Options, files: tuple[Path, ...], cluster: str | None, folder: Path) -> None:
-    """Shows names, issuer and dates of certificates. By default all of the folder."""
+    """Shows the names, issuer and validity of certificates, by default of all in the folder."""
     if cluster is None:
         _print(options, files or _files_in(folder))
     elif files or not (cluster and cluster.isprintable()):
@@ -277,22 +283,26 @@ def show(options: Options, files: tuple[Path, ...], cluster: str | None, folder:
 @click.option(
     "--device",
     metavar="NAME",
-    help="All certificates and tokens of this device. Nodes need rights on for it.",
+    help="Revoke all certificates and tokens of this device. Nodes enforce this only while access control is"
+    " on.",
 )
 @click.option(
-    "--earlier", is_flag=True, help="Not FILE, but all earlier certificates with its names, even lost ones."
+    "--earlier",
+    is_flag=True,
+    help="Keep FILE valid, and revoke all earlier certificates with the same names, even lost ones.",
 )
 @_folder_option
 @cluster_options
 def revoke(
     options: Options, certificate: str | None, device: str | None, earlier: bool, folder: Path
 ) -> None:
-    """Shuts out every certificate with this public key, also on open connections.
+    """Revokes every certificate with this public key, even on connections that are already open.
 
-    The present FILE of a name takes along the certificates that it has replaced. Any other FILE, or a KEY,
-    is shut out alone, and the command lists the certificates of that name that still work.
+    If FILE is the current certificate for its name, the certificates that it replaced are revoked too. For
+    any other FILE, or for a KEY, only that key is revoked, and the command lists the certificates with the
+    same name that still work.
 
-    Refused while a node of the cluster uses the key, or you do.
+    The command refuses to revoke a key that a node of the cluster uses, or that you are connected with.
     """
     request, named = _named(certificate, device)
     if earlier:
@@ -315,7 +325,7 @@ def revoked(options: Options) -> None:
 
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
-@click.option("--device", metavar="NAME", help="Undo `revoke --device`. Its earlier credentials work again.")
+@click.option("--device", metavar="NAME", help="Undo `revoke --device`: its earlier credentials work again.")
 @_folder_option
 @cluster_options
 def unrevoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
@@ -332,10 +342,11 @@ def unrevoke(options: Options, certificate: str | None, device: str | None, fold
 @_folder_option
 @cluster_options
 def crl(options: Options, file: Path, folder: Path) -> None:
-    """Writes the revocation list for an MQTT broker to FILE.
+    """Writes a certificate revocation list (CRL) for an MQTT broker to FILE.
 
-    It has the certificates of the folder that are revoked, also by the name of their device. The folder is
-    that of the broker's CA, which need not be the cluster's. The list lasts as long as this CA.
+    The list contains the folder's certificates that are revoked, either by key or by device name. --dir must
+    be the folder of the broker's CA, which can differ from the cluster's CA. The list is valid until that CA
+    expires.
     """
     with _opened(folder) as signer:
         brokers.write_crl(options, signer, file)
@@ -372,7 +383,9 @@ def _opened(folder: Path) -> Iterator[authority.Authority]:
 
 def _checked(stem: str) -> str:
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}", stem) or stem.lower() == "ca":
-        raise click.UsageError(f"{stem!r}: a name has 1 to 64 of A-Z a-z 0-9 . _ @ -, and is not 'ca'")
+        raise click.UsageError(
+            f"{stem!r}: a name consists of 1 to 64 characters from A-Z a-z 0-9 . _ @ -, and must not be 'ca'"
+        )
     return stem
 
 
@@ -429,6 +442,6 @@ def _print(options: Options, files: Iterable[Path]) -> None:
         more = f" and {len(valid) - 3} more" * (len(valid) > 3)
         remark(
             options,
-            f"earlier certificates stay valid: {', '.join(valid[:3])}{more}. Once the new ones are installed,"
-            " shut them out with `holdfast certs revoke FILE`",
+            f"earlier certificates stay valid: {', '.join(valid[:3])}{more}. Once the new ones are"
+            " installed, revoke the earlier ones with `holdfast certs revoke FILE`",
         )

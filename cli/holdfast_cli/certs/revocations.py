@@ -75,7 +75,7 @@ def revoke(
 
 
 def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
-    """Shuts out the certificates that had these names before this one, known or not."""
+    """Revokes the certificates that had these names before this one, known or not."""
     if named["kind"] == "ca":
         raise CommandError(
             f"{named['file']} is a CA: revoke an earlier one by its key, from `certs show -o json`"
@@ -115,15 +115,15 @@ def _summary(found: Fields, *, is_known: bool, folder: Path) -> str:
     also = earlier and f", as are the earlier certificates {earlier}"
     if left := ", ".join(found["still_valid"]):
         return (
-            f"{key} is refused{also}. But other certificates of this name still work: {left}. To shut one"
-            " out, run `holdfast certs revoke FILE`"
+            f"{key} is refused{also}. But other certificates of this name still work: {left}. To revoke one,"
+            " run `holdfast certs revoke FILE`"
         )
     if not is_known:
         return (
             f"{key} is refused. {folder} does not know it, so earlier or later certificates of its name may"
             " still work: give the folder of the CA with --dir"
         )
-    return f"{key} is revoked{also}" if found["changed"] else "no change: it was so before"
+    return f"{key} is revoked{also}" if found["changed"] else "no change: this was already the case"
 
 
 def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: Path) -> Fields:
@@ -147,7 +147,7 @@ def _remember(folder: Path, keys: Collection[str]) -> None:
         if (folder / "ca.crt").exists():
             records.note_revoked(folder, keys)
     except OSError as problem:
-        note(f"warning: cannot note the revocation, so `certs renew` must ask the cluster: {problem}")
+        note(f"warning: cannot record the revocation, so `certs renew` must ask the cluster: {problem}")
 
 
 def _certificates_in(folder: Path) -> Iterator[tuple[Path, Fields]]:

@@ -37,23 +37,23 @@ if TYPE_CHECKING:
     from holdfast.client import Client
 
 EXAMPLES = """
-# Keep the changes of the orders, then print and confirm them as they come
+# Queue the changes to orders, then print and confirm them as they arrive
 $ holdfast consumer create search --prefix order/
 $ holdfast consumer read search --confirm --follow -o json
 """
 _CREATE = """
-# First the orders that exist, then their changes
+# Deliver the existing orders first, then their changes
 $ holdfast consumer create search --prefix order/ --copy
 """
-_LIST = "# Who is behind\n$ holdfast consumer list"
+_LIST = "# See which consumers are behind\n$ holdfast consumer list"
 _READ = """
-# Look at what waits; it stays in the queue
+# Look at the pending changes without removing them from the queue
 $ holdfast consumer read search
 
 # Print and confirm changes until Ctrl-C, one JSON object per line
 $ holdfast consumer read search --confirm --follow -o json
 """
-_DROP = "# Remove a consumer, with the changes that wait for it\n$ holdfast consumer drop search --discard"
+_DROP = "# Remove a consumer, and discard its pending changes\n$ holdfast consumer drop search --discard"
 _COLUMNS: Columns[Consumer] = {
     "CONSUMER": "name",
     "PREFIX": lambda each: bytes_text(each.prefix),
@@ -66,14 +66,14 @@ _COLUMNS: Columns[Consumer] = {
     "COPYING": lambda each: None if each.backlog.copying_shards is None else each.backlog.copying_shards > 0,
 }
 UNKNOWN_BACKLOG = (
-    "what waits is not known: a shard or the placement group has no leader (see `holdfast cluster health`),"
+    "the backlog is not known: a shard or the placement group has no leader (see `holdfast cluster health`),"
     " or you may not read all keys of the namespace"
 )
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "consumer", "Keeps the changes of a namespace until they are confirmed.", EXAMPLES)
+    group = noun(root, "consumer", "Manages consumers and reads their change queues.", EXAMPLES)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", _LIST)(list_consumers)
     verb(group, "read", _READ)(read)
@@ -81,28 +81,36 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("name")
-@click.option("--prefix", default="", help="Only the keys that start with this. Default: all.")
+@click.option("--prefix", default="", help="Only the keys with this prefix. Default: all keys.")
 @click.option("--copy", is_flag=True, help="Deliver the existing keys first, then the changes.")
 @click.option(
-    "--stores", is_flag=True, help="The consumer writes to a database, so it gets only writes and removals."
+    "--stores",
+    is_flag=True,
+    help="The consumer writes to a database, so deliver only writes and removals (`del --remove`).",
 )
-@click.option("--queue-size", type=BYTES, help="Size of its queue in each shard. Default: 64MiB.")
-@click.option("--start-over", is_flag=True, help="With --copy: drop a full queue, and copy the keys again.")
+@click.option("--queue-size", type=BYTES, help="Size of the consumer's queue in each shard. Default: 64MiB.")
+@click.option(
+    "--start-over", is_flag=True, help="With --copy: if the queue fills up, drop it and copy the keys again."
+)
 @namespace_option
 @cluster_options
 def create(
     options: Options, name: str, prefix: str, copy: bool, stores: bool, queue_size: int | None,
     start_over: bool, namespace: str,
 ) -> None:  # fmt: skip
-    """Adds a consumer, or changes the size of its queue.
+    """Creates a consumer, or changes the size of its change queue.
 
-    Its queue keeps the latest change of each key until it is confirmed. While the queue is full, writes to
-    the prefix are refused, unless --start-over is given. So drop a consumer that nobody reads.
+    The queue keeps the latest change to each key until the consumer confirms it. A full queue applies
+    backpressure: writes to the prefix are refused, unless you give --start-over. You should therefore drop a
+    consumer that is no longer read.
     """
     if start_over and (stores or not copy):
         raise click.UsageError("--start-over would lose changes without --copy, or with --stores")
     if _is_of_job(name):
-        note(f"{name} is named as the consumer of a job, so `holdfast consumer read` will not confirm for it")
+        note(
+            f"{name} has the kind of name that jobs use for their consumers, so `holdfast consumer read`"
+            " will not confirm its changes"
+        )
     raw = parse_bytes(prefix)
     created = ask_cluster(
         options, namespace, None,
@@ -118,7 +126,7 @@ def create(
 @namespace_option
 @cluster_options
 def list_consumers(options: Options, namespace: str) -> None:
-    """Lists the consumers, and what waits for each. The figures are up to a few seconds old."""
+    """Lists the consumers and their backlogs. The statistics may be a few seconds old."""
     print_consumers(options, ask_cluster(options, namespace, None, lambda client: client.changes.list()))
 
 
@@ -137,23 +145,30 @@ def print_consumers(options: Options, consumers: Sequence[Consumer]) -> None:
 @click.argument("name")
 @click.option("--confirm", is_flag=True, help="Remove the changes from the queue once they are printed.")
 @click.option("--follow", is_flag=True, help="With --confirm: continue until Ctrl-C.")
-@click.option("--refused", is_flag=True, help="Only the changes that are set aside, with the reasons.")
+@click.option(
+    "--refused",
+    is_flag=True,
+    help="Print only the changes that the consumer has refused (its dead letters), with the reasons.",
+)
 @namespace_option
 @cluster_options
 def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool, namespace: str) -> None:
-    """Prints the changes that wait for a consumer.
+    """Prints the pending changes in a consumer's queue.
 
-    Each line is the event, the revision, the key and the value. Events: PUT, DELETED, EXPIRED, EVICTED.
-    There is no order between keys. What you confirm, no other reader of this consumer gets.
+    Each line has the event (PUT, DELETED, EXPIRED or EVICTED), the revision, the key and the value. Changes
+    to different keys come in no particular order. Once you confirm a change, no other reader of this consumer
+    receives it.
     """
     if follow and (refused or not confirm):
         raise click.UsageError(
-            "--follow needs --confirm, or a change would come again, and excludes --refused"
+            "--follow needs --confirm, because changes would otherwise be printed again, and cannot be"
+            " combined with --refused"
         )
 
     if confirm and _is_of_job(name):
         raise click.UsageError(
-            f"consumer {name} is named as that of a job, which would lose what you confirm"
+            f"consumer {name} is named like the consumer of a job, and that job would lose the changes that"
+            " you confirm"
         )
 
     async def show(page: ChangePage) -> None:
@@ -176,11 +191,16 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
 
 
 @click.argument("name")
-@click.option("--discard", is_flag=True, help="Also if changes wait for it. They are lost.")
+@click.option(
+    "--discard", is_flag=True, help="Drop the consumer even if it has pending changes. They are lost."
+)
 @namespace_option
 @cluster_options
 def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
-    """Removes a consumer and its queue. For the consumer of a job, use `holdfast job delete`."""
+    """Removes a consumer and its queue.
+
+    If the consumer belongs to a job, use `holdfast job delete` instead.
+    """
 
     async def work(client: Client) -> bool:
         names = [each.name for each in await client.changes.list()]

@@ -43,8 +43,8 @@ def client_options(function: Function) -> Function:
     """--namespace, --session, and the options of every command that connects to a cluster."""
     function = click.option(
         "--session", "session_file", type=StateFile(),
-        help="Keep a session in this file: reads then see what earlier commands with the same file wrote"
-        " or read.",
+        help="Keep a session token in this file, for read-your-writes: reads then see everything that"
+        " earlier commands with the same file wrote or read.",
     )(function)  # fmt: skip
     return cluster_options(namespace_option(function))
 
@@ -108,7 +108,7 @@ async def open_client(
 
 
 def _save_session(file: Path | None, client: Client) -> None:
-    """Adds what the client has seen to the file, which another command may have changed meanwhile."""
+    """Adds what the client has seen to the file, which another command may have changed since."""
     if file is None:
         return
     with exclusively(file):
@@ -120,7 +120,10 @@ def _save_session(file: Path | None, client: Client) -> None:
 
 def wait_option(function: Function) -> Function:
     """--wait."""
-    text = "Wait until write-behind has stored the change. Exit code 1: the cluster has it, the database not."
+    text = (
+        "Wait until write-behind has stored the change in the database. Exit code 1 means that the change is"
+        " in the cluster, but not in the database."
+    )
     return click.option("--wait", is_flag=True, help=text)(function)
 
 

@@ -25,7 +25,7 @@ EXAMPLES = """
 # Delete a key
 $ holdfast del device/17/brightness
 
-# Delete a key and its row in the table of write-behind
+# Delete a key, and its row in the write-behind table
 $ holdfast del order/7 --remove
 
 # Delete all keys of a device atomically
@@ -47,14 +47,23 @@ def register(root: click.Group) -> None:
 
 @click.argument("key", required=False)
 @click.option("--prefix", help="Delete all keys that start with this prefix.")
-@click.option("--start", help="Delete all keys from this one on ...")
-@click.option("--end", help="... up to this one, which is kept.")
-@click.option("--paged", is_flag=True, help="Delete a range in pages of 1000 keys. Only each page is atomic.")
+@click.option("--start", help="Delete all keys from this one onwards ...")
+@click.option("--end", help="... up to, but not including, this one.")
+@click.option(
+    "--paged",
+    is_flag=True,
+    help="Delete a range in pages of 1000 keys. Each page is atomic, but the whole range is not.",
+)
 @click.option(
     "--confirm", metavar="NAMESPACE",
-    help="Name the namespace if the range covers all its keys. Without it, a terminal asks for the name.",
+    help="The namespace's name, to confirm that you want to delete all its keys. On a terminal, you are"
+    " asked for it if you leave this out.",
 )  # fmt: skip
-@click.option("--remove", is_flag=True, help="Write-behind deletes the key's row too. Otherwise it stays.")
+@click.option(
+    "--remove",
+    is_flag=True,
+    help="Make write-behind delete the key's database row too. By default the row stays.",
+)
 @wait_option
 @IF_REVISION
 @PREVIOUS
@@ -67,9 +76,11 @@ def delete(
 ) -> None:  # fmt: skip
     """Deletes a key or a range of keys.
 
-    A range is deleted atomically. It must lie in one shard and have at most 1000 keys; --paged removes these
-    limits. Only the keys of one unit always share a shard: see `holdfast namespace create --unit`.
-    A range that covers the whole namespace, such as an empty --prefix, needs --confirm.
+    A range is deleted atomically, so it must lie within one shard and contain at most 1000 keys. --paged
+    lifts both limits. Keys are guaranteed to share a shard only if they belong to the same unit (see
+    `holdfast namespace create --unit`).
+
+    If the range covers the whole namespace, as an empty --prefix does, you also need --confirm.
     """
     given = {"prefix": prefix, "start": start, "end": end}
     bounds = {name: parse_bytes(text) for name, text in given.items() if text is not None}
@@ -126,7 +137,7 @@ def _delete_key(
 def _check_removal(*, remove: bool, wait: bool, is_range: bool, previous: bool) -> None:
     if remove and is_range:
         raise click.UsageError(
-            "--remove needs a single key: the table may have rows that the cluster has not"
+            "--remove needs a single key: the table may have rows that are not in the cluster"
         )
     if remove and previous:
         raise click.UsageError("give only one of --remove and --previous")
@@ -158,7 +169,7 @@ async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) 
             if problem.reason in (Reason.CROSS_SHARD, Reason.TOO_MANY_KEYS):
                 note("--paged deletes any number of keys in any number of shards, page by page")
             raise
-        text = f"{problem}; {before}: repeat the command to delete the rest"
+        text = f"{problem}; {before}: run the command again to delete the rest"
         raise CommandError(text, EXIT_UNKNOWN) from None
 
 

@@ -51,6 +51,6 @@ def evicted_between(before: Counters | None, after: Counters | None) -> int | No
 def text_of(evicted: int) -> str:
     """Warns the user of evictions."""
     return (
-        f"the cluster evicted {count_text(evicted, 'key')} of this namespace meanwhile, because it is full:"
-        " see holdfast namespace list, and holdfast namespace set --max-bytes, --max-keys or --budget"
+        f"the cluster evicted {count_text(evicted, 'key')} during this command, because the namespace is"
+        " full: see holdfast namespace list, and holdfast namespace set --max-bytes, --max-keys or --budget"
     )

@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from holdfast.types import Reading
 
 EXAMPLES = """
-# Read a key; linearizable: the answer includes every completed write
+# Read a key. Reads are linearizable by default, so they see every completed write
 $ holdfast get device/17/brightness
 
-# Write exactly the stored bytes, for example to compute their checksum
+# Print exactly the stored bytes, for example to compute their checksum
 $ holdfast get device/17/firmware --raw | sha256sum
 
-# Read several keys: a line for each, with the key, a TAB and the value
+# Read several keys; each line has the key, a TAB and the value
 $ holdfast get device/17/mode device/18/mode
 
 # Read from any replica whose data is at most half a second old
@@ -52,7 +52,7 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
-@click.option("--raw", is_flag=True, help="Write exactly the stored bytes, without a line break at the end.")
+@click.option("--raw", is_flag=True, help="Print exactly the stored bytes, without a trailing newline.")
 @freshness_options
 @client_options
 def get(
@@ -61,11 +61,11 @@ def get(
 ) -> None:  # fmt: skip
     """Reads a key.
 
-    The value goes to stdout. Its revision, the node that answered and the age of its data go to stderr. Exit
-    code 1: a key does not exist.
+    The value goes to stdout. Its revision, the node that answered and the age of that node's data go to
+    stderr. The exit code is 1 if a key does not exist.
 
-    A line break follows the value. --raw and `get KEY > FILE` leave it out, so FILE is exactly the value.
-    On a terminal a value with control characters is shown as base64:...
+    The value is followed by a newline, except with --raw or in `get KEY > FILE`, so that FILE contains
+    exactly the value. On a terminal, a value with control characters is shown as base64:...
     """
     if raw and options.is_json:
         raise click.UsageError("--raw writes bytes: leave out -o json")

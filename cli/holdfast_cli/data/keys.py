@@ -115,7 +115,7 @@ def compare_and_set(
 ) -> None:  # fmt: skip
     """Writes a key if its revision matches (compare-and-set).
 
-    REVISION 0 means that the key must not exist. Exit code 3: the key has another revision.
+    REVISION 0 means that the key must not exist. The exit code is 3 if the key has a different revision.
     """
     raw, body = parse_bytes(key), value_of(value, file)
     result = ask_cluster(
@@ -127,21 +127,21 @@ def compare_and_set(
 
 @click.argument("key")
 @click.argument("by", type=int, default=1)
-@click.option("--initial", type=int, default=0, help="Value of a key that does not exist. Default: 0.")
+@click.option("--initial", type=int, default=0, help="Starting value if the key does not exist. Default: 0.")
 @click.option("--min", "minimum", type=int, help="Refuse a result below this.")
 @click.option("--max", "maximum", type=int, help="Refuse a result above this.")
 @click.option(
     "--ttl",
     "ttl_ms",
     type=TTL_MS,
-    help="Time to live if this creates the key. An existing key keeps its own.",
+    help="TTL (time to live) if this command creates the key. An existing key keeps its TTL.",
 )
 @client_options
 def increment(
     options: Options, key: str, by: int, initial: int, minimum: int | None, maximum: int | None,
     ttl_ms: int | None, namespace: str, session_file: Path | None,
 ) -> None:  # fmt: skip
-    """Adds to a number and prints the result.
+    """Increments a counter and prints the result.
 
     BY defaults to 1. If it is negative, write -- before the arguments: holdfast incr -- KEY -5
     """
@@ -161,9 +161,10 @@ def increment(
 @TTL
 @client_options
 def touch(options: Options, key: str, ttl_ms: int | None, namespace: str, session_file: Path | None) -> None:
-    """Changes the time to live of a key.
+    """Changes the TTL (time to live) of a key.
 
-    Without --ttl the key no longer expires. Exit code 1: the key does not exist.
+    Without --ttl, the key's TTL is removed and the key never expires. The exit code is 1 if the key does not
+    exist.
     """
     raw = parse_bytes(key)
     revision = ask_cluster(

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from holdfast_cli.data.loader import Loader
 
 EXAMPLES = """
-# A table saved by a spreadsheet, with the columns key, value and, if you like, ttl
+# Load a CSV file with the columns key, value and, optionally, ttl
 $ holdfast load fleet.csv
 
 # Show what would be stored, without a cluster
@@ -51,10 +51,10 @@ $ holdfast load fleet.csv --dry-run
 # Copy a namespace exactly
 $ holdfast scan -n default -o json | holdfast load -n copy -
 
-# The sessions in database 1 of a running Redis or Valkey; the password is in REDISCLI_AUTH
+# Load the sessions in database 1 of a running Redis or Valkey; the password is in REDISCLI_AUTH
 $ holdfast load redis://cache.internal:6379/1 --match 'session:*'
 
-# Other column names: the second column is the key, the fourth the value
+# Load a table with other columns: the second is the key, and the fourth is the value
 $ holdfast load export.csv --columns -,key,-,value --header
 """
 
@@ -76,7 +76,11 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("source", metavar="FILE", type=_FileOrUrl("rb"))
-@click.option("--match", metavar="PATTERN", help="Of a running Redis, read only such keys, as in `user:*`.")
+@click.option(
+    "--match",
+    metavar="PATTERN",
+    help="With a running Redis, read only the keys that match this pattern, such as `user:*`.",
+)
 @file_options
 @dry_run_option
 @client_options
@@ -84,25 +88,30 @@ def load(
     options: Options, source: BinaryIO | str, match: str | None, dry_run: bool, namespace: str,
     session_file: Path | None, **asked: Any,
 ) -> None:  # fmt: skip
-    """Writes the keys of a file or of a running Redis.
+    """Loads keys from a file or from a running Redis.
 
     \b
-    FILE (-: stdin) has one key per row:
-    - a table with the columns key, value and ttl in any order. Without column names they are in this order.
-      The separator may be a comma, semicolon, tab or pipe.
-    - JSON objects with key, value and ttl, one per line or in an array. A value that is not a string is
-      stored as JSON. What `holdfast scan -o json` prints is copied exactly.
-    - a dump of Redis: dump.rdb, commands, or the JSON of a dump tool. Collections are stored as JSON.
+    FILE (- reads stdin) has one key per row, and may be compressed with gzip.
+    It can be:
+      - A table with the columns key, value and ttl, in any order. Without a
+        header, they must be in that order. The separator may be a comma,
+        semicolon, tab or pipe.
+      - JSON objects with key, value and ttl, one per line or in an array.
+        A value that is not a string is stored as JSON. The output of
+        `holdfast scan -o json` is copied exactly.
+      - A Redis dump: dump.rdb, commands, or the JSON of a dump tool.
+        Collections are stored as JSON.
 
-    In place of FILE, redis://[USER@]HOST[:PORT][/DB] reads a running Redis, Valkey or Redis Cluster, as do
-    rediss:// (TLS), valkey:// and unix:///PATH. Put the password into the variable REDISCLI_AUTH.
+    To read from a running Redis, Valkey or Redis Cluster, give redis://[USER@]HOST[:PORT][/DB] instead of
+    FILE. rediss:// (TLS), valkey:// and unix:///PATH work too. Put the password in the environment variable
+    REDISCLI_AUTH.
 
-    A ttl is a number of seconds or text such as 10m; a key without one does not expire. Binary data are in
-    key_b64 and value_b64. FILE may be compressed with gzip.
+    A ttl is a number of seconds or a duration such as 10m, and a key without one never expires. Binary data
+    goes in key_b64 and value_b64.
 
-    What can be read in two ways is refused before anything is written. Rows that fail later are reported by
-    line, and the others are loaded. Exit code: 4 if the outcome of any row is unknown, otherwise 3 if any was
-    refused, otherwise 1 if any could not be read.
+    If the input is ambiguous, it is refused before anything is written. Rows that fail later are reported
+    with their line numbers, and the other rows are loaded. The exit code is 4 if the outcome of any row is
+    unknown, otherwise 3 if any row was refused, and otherwise 1 if any row could not be read.
     """  # noqa: D301 click keeps the line breaks after \b
     remarks = Problems(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:

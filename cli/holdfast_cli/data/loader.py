@@ -51,7 +51,7 @@ class Loader:
         return f"<Loader {dict(self.counts)}>"
 
     async def load(self, client: Client, file: OpenFile, options: Options) -> None:
-        """Writes all rows, and counts what the cluster evicts meanwhile."""
+        """Writes all rows, and counts what the cluster evicts during the load."""
         before = await eviction_counters(options, client)
         stopped: Exception | None = None
         try:

@@ -14,7 +14,10 @@ from holdfast_cli.output import bytes_text, parse_bytes
 from holdfast_cli.parameters import TTL_MS
 
 TTL = click.option(
-    "--ttl", "ttl_ms", type=TTL_MS, help="Time to live, such as 30s, 1h30m, 7d. Default: never expires."
+    "--ttl",
+    "ttl_ms",
+    type=TTL_MS,
+    help="TTL (time to live), such as 30s, 1h30m or 7d. Default: never expires.",
 )
 IF_REVISION = click.option(
     "--if-revision", type=click.IntRange(min=0), help="Only if the key has this revision."
@@ -26,7 +29,7 @@ def value_arguments(function: Function) -> Function:
     """VALUE or --file."""
     function = click.option(
         "--file", "file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
-        help="Read the value from a file (-: stdin). It is stored exactly, byte for byte.",
+        help="Read the value from a file (- reads stdin), and store it byte for byte.",
     )(function)  # fmt: skip
     return click.argument("value", required=False)(function)
 
@@ -39,7 +42,7 @@ def value_of(value: str | None, file: Path | None) -> bytes:
         raise click.UsageError("give either VALUE or --file")
     if value is not None:
         if value == "-":
-            note("the value is the text -; to store what stdin has, write --file -")
+            note("the value is the text -; to read the value from stdin, write --file -")
         return parse_bytes(value)
     if str(file) == "-":
         return _read(sys.stdin.buffer, "stdin")

@@ -129,11 +129,13 @@ def register(root: click.Group) -> None:
 @click.option(
     "--devices", type=click.IntRange(1, 10_000_000), default=100, show_default=True, help="Number of devices."
 )
-@click.option("--seed", type=int, default=1, show_default=True, help="Another seed gives another fleet.")
+@click.option(
+    "--seed", type=int, default=1, show_default=True, help="Random seed. Each seed gives a different fleet."
+)
 def sample_settings(_options: Options, devices: int, seed: int) -> None:
     """Generates sample data for `holdfast load`.
 
-    Prints realistic settings of a fleet of devices as JSON Lines, about five keys per device.
+    It prints realistic settings for a fleet of devices as JSON Lines, about five keys per device.
     """
     for row in settings_of_fleet(devices, seed):
         fields: dict[str, Any] = {"key": row.key, "value": row.value}

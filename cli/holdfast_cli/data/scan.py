@@ -41,7 +41,7 @@ $ holdfast scan --limit 10 --keys-only
 # Count keys
 $ holdfast scan device/ --count
 
-# Copy a namespace, with binary keys and times to live
+# Copy a namespace, including binary keys and TTLs
 $ holdfast scan -n old -o json | holdfast load -n new -
 """
 
@@ -54,8 +54,8 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("prefix", default="")
-@click.option("--start", help="Instead of PREFIX: list keys from this one on ...")
-@click.option("--end", help="... up to this one, which is left out.")
+@click.option("--start", help="Instead of PREFIX: list keys from this one onwards ...")
+@click.option("--end", help="... up to, but not including, this one.")
 @click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys. Default: all.")
 @click.option("--keys-only", is_flag=True, help="Do not print values.")
 @click.option("--count", "count_only", is_flag=True, help="Only print the number of keys.")
@@ -68,11 +68,12 @@ def scan(
 ) -> None:  # fmt: skip
     """Lists keys in order, with their values.
 
-    Each line is a key, a TAB and its value, or with -o json one object. PREFIX defaults to all keys. Keys and
-    values with line breaks, TABs or other characters that cannot be printed are shown as base64:...
+    Each line has a key, a TAB and the value, or one JSON object with -o json. Without PREFIX, all keys are
+    listed. Keys and values that contain newlines, TABs or other unprintable characters are shown as
+    base64:...
 
-    Keys are read in pages of up to 1000. Each page is a consistent snapshot, all pages together are not. In a
-    hashed namespace units are ordered by their hash, and keys are ordered within their unit.
+    Keys are read in pages of up to 1000. Each page is a consistent snapshot, but the scan as a whole is not.
+    In a hashed namespace, units are ordered by their hash, and keys are ordered only within their unit.
     """
     if prefix and (start is not None or end is not None):
         raise click.UsageError("give either PREFIX or --start and --end")

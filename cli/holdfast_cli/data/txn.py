@@ -25,7 +25,7 @@ $ echo '{"compares":  [{"key": "device/17", "revision": 42}],
          "then":      [{"put": {"key": "device/17", "value": "on", "ttl": "1h"}}],
          "otherwise": [{"get": {"key": "device/17"}}]}' | holdfast txn -
 
-# Read the transaction from a file; first only check it
+# Check the transaction in a file, then run it
 $ holdfast txn swap.json --dry-run
 $ holdfast txn swap.json
 """
@@ -44,10 +44,11 @@ def txn(
 ) -> None:  # fmt: skip
     """Runs a transaction described in a JSON file.
 
-    If all `compares` in SPEC (-: stdin) are true, runs the steps in `then`, otherwise those in `otherwise`.
-    The transaction is atomic, and all its keys must lie in one shard. Shards are split at any time, and only
-    the keys of one unit stay together: see `holdfast namespace create --unit`. Prints the results as JSON.
-    Exit code 1: a compare was false.
+    If all `compares` in the file SPEC (- reads stdin) are true, the steps in `then` run. If not, the steps in
+    `otherwise` run. The results are printed as JSON, and the exit code is 1 if a compare was false.
+
+    The transaction is atomic, so all its keys must lie in one shard. A shard can be split at any time, and
+    only the keys of one unit are guaranteed to stay together (see `holdfast namespace create --unit`).
 
     \b
     A compare has a key and either revision (0: no such key) or exists.

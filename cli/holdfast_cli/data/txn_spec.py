@@ -198,7 +198,7 @@ def _check_name(path: Path, name: str, allowed: Iterable[str]) -> None:
     if name in names:
         return
     near = get_close_matches(name.lower(), names, 1, _SIMILAR)
-    advice = f"did you mean {near[0]}?" if near else f"possible are {', '.join(names)}"
+    advice = f"did you mean {near[0]}?" if near else f"the valid fields are {', '.join(names)}"
     raise SpecError((*path, name), f"unknown field; {advice}")
 
 

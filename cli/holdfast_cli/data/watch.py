@@ -48,8 +48,8 @@ def register(root: click.Group) -> None:
 
 
 @click.argument("prefix", default="")
-@click.option("--start", help="Instead of PREFIX: watch keys from this one on ...")
-@click.option("--end", help="... up to this one, which is left out.")
+@click.option("--start", help="Instead of PREFIX: watch keys from this one onwards ...")
+@click.option("--end", help="... up to, but not including, this one.")
 @click.option("--snapshot", is_flag=True, help="Print the current keys first.")
 @click.option(
     "--previous", is_flag=True, help="Also print the value before each change, if it is still known."
@@ -58,7 +58,7 @@ def register(root: click.Group) -> None:
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many events.")
 @click.option(
     "--resume", "resume_file", type=StateFile(),
-    help="Store the position in this file. A later watch of the same keys with this file resumes there.",
+    help="Save the position in this file, so that a later watch of the same keys can resume from it.",
 )  # fmt: skip
 @namespace_option
 @cluster_options
@@ -68,11 +68,11 @@ def watch(
 ) -> None:  # fmt: skip
     """Prints changes to keys as they happen.
 
-    Each line is the event, the revision, the key and the value. Events: PUT, DELETED, EXPIRED, EVICTED,
-    TOUCHED, and SNAPSHOT for a current key. PREFIX defaults to all keys.
+    Each line has the event, the revision, the key and the value. The event is PUT, DELETED, EXPIRED, EVICTED
+    or TOUCHED, or SNAPSHOT for a key that --snapshot prints. Without PREFIX, all keys are watched.
 
-    Events are in order within a shard, not across shards. In a hashed namespace the watch covers all shards
-    unless PREFIX lies within one unit.
+    Events are ordered within a shard, but not across shards. In a hashed namespace, the watch covers all
+    shards unless PREFIX lies within one unit.
     """
     if prefix and (start is not None or end is not None):
         raise click.UsageError("give either PREFIX or --start and --end")
@@ -173,12 +173,10 @@ def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[Wa
         )
     except (AttributeError, KeyError, TypeError, ValueError) as problem:
         raise CommandError(
-            f"{file} is not a position of a watch ({problem}); delete it to watch from now on"
+            f"{file} does not contain a watch position ({problem}); delete it to watch from now on"
         ) from None
     if watched != keys:
-        raise CommandError(
-            f"{file} is the position of a watch of other keys ({watched}, not {keys}): use another file"
-        )
+        raise CommandError(f"{file} is from a watch of other keys ({watched}, not {keys}): use another file")
     if document.get("has_gap") and not or_snapshot:
         raise CommandError(
             f"{file} is from a watch that ended before it had a position in every shard, so changes would be"

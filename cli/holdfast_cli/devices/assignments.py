@@ -86,7 +86,7 @@ def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
     else:
         return found
     if not isinstance(inner, dict):
-        raise click.UsageError(f"{file}: its {section} is no JSON object")
+        raise click.UsageError(f"{file}: its {section} is not a JSON object")
     return inner
 
 
@@ -113,7 +113,7 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
 
 def labels_of(pairs: tuple[tuple[str, str], ...], way_out: str) -> dict[str, str]:
     """way_out: how to give a value that looks like several labels. Empty: such a value is taken as it is."""
-    advice = "give each label once, with a --label of its own"
+    advice = "give each label once, with its own --label"
     if len(dict(pairs)) < len(set(pairs)):
         raise click.UsageError(advice)
     for name, value in pairs:
@@ -157,7 +157,7 @@ def _document(text: str, section: str) -> patches.Json:
 def _other_format(text: str) -> str:
     """Advice for a text that is not one JSON value."""
     if re.match(r"\s*\{.*\}\s*\n\{", text):
-        return ". Give one object; `holdfast device import` reads one device a line"
+        return ". Give one object; `holdfast device import` reads one device per line"
     if re.match(r"\s*[\w\[<]", text):
         return '. Give a JSON object such as {"mode": "eco"}, not YAML, TOML, XML, CSV or NAME=VALUE'
     return ""

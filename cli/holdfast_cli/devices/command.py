@@ -49,33 +49,35 @@ LINE_CHARS_MAX = 1000
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 
 EXAMPLES = """
-# Once: a namespace that never evicts
+# First create a namespace that never evicts
 $ holdfast namespace create fleet --hashed --noevict
 
-# Change a setting, and see whether the device has taken it
+# Change a setting, and see whether the device has applied it
 $ holdfast device set lamp-17 brightness=80 -n fleet
 $ holdfast device show lamp-17 -n fleet
 """
 _EXAMPLES = {
-    "show": "# Each field, desired and reported\n$ holdfast device show lamp-17 -n fleet",
-    "set": "# Two settings and a label\n"
+    "show": "# Show the desired and reported value of each field\n$ holdfast device show lamp-17 -n fleet",
+    "set": "# Set two settings and a label\n"
     "$ holdfast device set lamp-17 mode=eco net/mtu=1400 --label site=oslo -n fleet\n\n"
-    "# An object without its earlier fields\n"
-    """$ holdfast device set lamp-17 'wifi={"ssid":"guest"}' --replace-path wifi -n fleet""",
+    "# Replace a whole object instead of merging into it\n"
+    '$ holdfast device set lamp-17 \'wifi={"ssid":"guest"}\' --replace-path wifi -n fleet',
     "unset": "# Delete a setting\n$ holdfast device unset lamp-17 net/mtu -n fleet",
     "sync": "# Report as the device would, and get its settings\n"
     "$ holdfast device sync lamp-17 mode=eco -n fleet",
     "list": finding.LIST_EXAMPLES,
     "watch": finding.WATCH_EXAMPLES,
-    "history": "# Changes of settings\n$ holdfast device history lamp-17 --section desired -n fleet",
-    "delete": "# Forget a device\n$ holdfast device delete lamp-17 -n fleet",
-    "schema": "# Refuse bad settings from now on\n$ holdfast device schema --file lamp.schema.json -n fleet",
+    "history": "# Show the changes to a device's desired settings\n"
+    "$ holdfast device history lamp-17 --section desired -n fleet",
+    "delete": "# Delete a device\n$ holdfast device delete lamp-17 -n fleet",
+    "schema": "# Refuse settings that do not match a schema from now on\n"
+    "$ holdfast device schema --file lamp.schema.json -n fleet",
 }
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "device", "Shows and changes the documents of devices.", EXAMPLES)
+    group = noun(root, "device", "Shows and changes device settings.", EXAMPLES)
     for function in (
         show,
         set_fields,
@@ -97,14 +99,16 @@ def _in_namespace(function: Any) -> Any:
 
 
 def _patch_options(function: Function) -> Function:
-    function = click.option("--replace", is_flag=True, help="Delete the other fields of each given section.")(
-        function
-    )
-    function = click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")(
-        function
-    )
     function = click.option(
-        "--literal", is_flag=True, help="Take new names as they are, even net.mtu, lamp-* or desired."
+        "--replace", is_flag=True, help="Replace each section that you give, deleting its other fields."
+    )(function)
+    function = click.option(
+        "--file", type=_FILE, help="Read a JSON merge patch from this file (- reads stdin)."
+    )(function)
+    function = click.option(
+        "--literal",
+        is_flag=True,
+        help="Accept new names even if they look like mistakes, such as net.mtu, lamp-* or desired.",
     )(function)
     return click.argument("device")(click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function))
 
@@ -127,7 +131,7 @@ def _existing(found: T | None, device: str, namespace: str) -> T:
     if not found:
         message = f"namespace {namespace} has no device {device!r}"
         if habits.is_like_several(device):
-            message += "; a name is no pattern or list: `holdfast device list --prefix` finds devices"
+            message += "; a name is not a pattern or list: `holdfast device list --prefix` finds devices"
         raise CommandError(message)
     return found
 
@@ -135,7 +139,7 @@ def _existing(found: T | None, device: str, namespace: str) -> T:
 async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
     """The document that is about to be patched, and whether the device is known to be new."""
     found, is_new = None, False
-    with suppress(PermissionDeniedError):  # the right to write is enough
+    with suppress(PermissionDeniedError):  # write permission is enough
         found = await devices.get(device)
         is_new = found is None
     if found is None and not literal:
@@ -183,10 +187,10 @@ def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced
 @click.argument("device")
 @_in_namespace
 def show(options: Options, device: str, namespace: str) -> None:
-    """Shows a device's settings beside what it has reported.
+    """Shows a device's desired settings next to the values that it has reported.
 
-    REVISION and TIME are those of the desired value, if there is one. Only an MQTT bridge knows the
-    connection and rejections. Exit code 1: there is no such device.
+    REVISION and TIME refer to the desired value, if there is one. The connection state and rejected requests
+    are known only for devices that use an MQTT bridge. The exit code is 1 if the device does not exist.
     """
     found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
     note_age([found.age_ms])
@@ -220,15 +224,17 @@ def show(options: Options, device: str, namespace: str) -> None:
         len(patches.dumps(value)) > showing.CELL_CHARS_MAX
         for value in (*desired.values(), *reported.values())
     ):
-        note("long values are cut: -o json shows them whole")
+        note("long values are truncated: -o json shows them in full")
 
 
 @_patch_options
 @click.option(
     "--replace-path", "paths", metavar="PATH", multiple=True,
-    help="Delete the other fields of this object only. May be repeated.",
+    help="Replace only this object, deleting its other fields. May be repeated.",
 )  # fmt: skip
-@click.option("--resend", is_flag=True, help="Send the device also the given values that do not change.")
+@click.option(
+    "--resend", is_flag=True, help="Send the given values to the device even if they have not changed."
+)
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
 @_if_revision
 @_if_version
@@ -238,10 +244,11 @@ def set_fields(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
     paths: tuple[str, ...], labels: tuple[tuple[str, str], ...], wait: bool, namespace: str, **given: Any,
 ) -> None:  # fmt: skip
-    """Changes desired settings and labels, all or none, and prints what has changed.
+    """Changes desired settings and labels atomically, and prints what has changed.
 
-    PATH is a name, or names with / between them. VALUE is JSON, or else text: 30 is a number, and '"30"' is
-    text. One JSON object may stand for all of them. An object is merged with the stored one.
+    PATH is a field name, or several names separated by / for a nested field. VALUE is parsed as JSON if
+    possible, and is text otherwise: 30 is a number, and '"30"' is text. You can also give a single JSON
+    object instead of the PATH=VALUE pairs. Objects are merged into the stored ones.
     """
     typed = assignments.patch_of(words, file, "desired")
     if typed is None and (paths or given["resend"] or not labels):
@@ -331,15 +338,20 @@ def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches
 
 
 @_patch_options
-@click.option("--since", metavar="POINT", help="The point of the sync before. Default: get all settings.")
+@click.option(
+    "--since",
+    metavar="POINT",
+    help="The sync point that the previous sync printed. Default: get all settings.",
+)
 @_in_namespace
 def sync(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
     since: str | None, namespace: str,
 ) -> None:  # fmt: skip
-    """Acts as the device: reports, and prints what it has missed.
+    """Syncs as the device would: reports values, and prints the settings that it has missed.
 
-    The report is written as for `set`. The device counts as heard.
+    Write the reported values in the same way as for `set`. The sync updates the time at which the device was
+    last heard from.
     """
     report = assignments.patch_of(words, file, "reported")
     if replace and report is None:
@@ -362,15 +374,16 @@ def sync(
 
 
 @click.argument("device")
-@click.option("--section", type=click.Choice(showing.SECTIONS), help="Only changes of this section.")
-@click.option("--limit", type=click.IntRange(min=1), default=50, help="Number of rows. Default: 50.")
+@click.option("--section", type=click.Choice(showing.SECTIONS), help="Only changes to this section.")
+@click.option("--limit", type=click.IntRange(min=1), default=50, help="Maximum number of rows. Default: 50.")
 @_in_namespace
 def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
-    """Shows who changed which field, when, and from what to what.
+    """Shows who changed each field, when, and its old and new values.
 
-    It reaches back 1000 writes or 1 MiB of the document, within the latest 32 MiB of its shard. Of older
-    changes it shows those that still stand, with FROM as ?. Users, and the time when a document was
-    deleted, are kept after `holdfast auth namespace NAME --authors`.
+    The history covers the document's last 1000 writes or 1 MiB, as far as they are within the latest 32 MiB
+    of changes in its shard. An older change is shown only if its value is still current, with ? in the FROM
+    column. To record users, and the time at which a document is deleted, run `holdfast auth namespace NAME
+    --authors`.
     """
     current = _ask(options, namespace, lambda devices: devices.get(device))
     with sendable():
@@ -396,10 +409,10 @@ def history(options: Options, device: str, section: str | None, limit: int, name
 @wait_option
 @_in_namespace
 def delete(options: Options, device: str, if_revision: int | None, wait: bool, namespace: str) -> None:
-    """Deletes a device's document, and its row of write-behind.
+    """Deletes a device's document, and its row in a write-behind table.
 
-    A device that still has its right makes an empty one at its next sync, and drops its settings. Exit code
-    1: there is no such device.
+    If the device still has permission to sync, its next sync creates an empty document, and the device drops
+    its settings. The exit code is 1 if the device does not exist.
     """
     found = _ask(
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
@@ -410,13 +423,13 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     print_result(options, {"device": device, "deleted": True}, f"device {device!r} is deleted")
 
 
-@click.option("--file", type=_FILE, help="Set the schema in this file; -: stdin.")
-@click.option("--remove", is_flag=True, help="Accept all settings again.")
+@click.option("--file", type=_FILE, help="Set the schema from this file (- reads stdin).")
+@click.option("--remove", is_flag=True, help="Remove the schema, so that any settings are accepted again.")
 @_in_namespace
 def schema(options: Options, file: Path | None, remove: bool, namespace: str) -> None:
     """Prints or sets the JSON Schema for desired settings.
 
-    Documents that exist are checked at their next change.
+    Existing documents are validated the next time they change.
     """
     if file is not None and remove:
         raise click.UsageError("give --file or --remove, not both")

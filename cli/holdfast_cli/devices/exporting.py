@@ -54,7 +54,9 @@ def export(
     """Writes the selected devices to a file, or to stdout. Raises CommandError."""
     ending = Path(file.name.lower().removesuffix(".gz")).suffix if file else ""
     if ending in _NOT_WRITTEN:
-        raise click.UsageError(f"no format ends with {ending}: take .json, .jsonl or .csv, also with .gz")
+        raise click.UsageError(
+            f"no format ends with {ending}: use .json, .jsonl or .csv, optionally followed by .gz"
+        )
     form = form or ("csv" if ending == ".csv" else "holdfast")
     count, ages_ms = 0, set()
 

@@ -33,21 +33,21 @@ if TYPE_CHECKING:
 
 ROWS_DEFAULT = 100
 LIST_EXAMPLES = """
-# Who lacks a setting
+# List the devices at one site that have not confirmed all their settings
 $ holdfast device list --differs --label site=oslo -n fleet
 
-# Who has old firmware; how many have each
+# List the devices with old firmware, then count the devices on each version
 $ holdfast device list --where 'reported/firmware<1.2' -n fleet
 $ holdfast device list --count-by reported/firmware -n fleet
 
-# Whose last MQTT request was rejected
+# List the devices whose last MQTT request was rejected
 $ holdfast device list --where connection/rejected=true -n fleet
 """
 WATCH_EXAMPLES = """
-# Each changed field of each device, until Ctrl-C
+# Print every change to any device, until Ctrl-C
 $ holdfast device watch -n fleet
 
-# As JSON; the next run continues where this one has ended
+# Print JSON, and let the next run resume where this one ends
 $ holdfast device watch --prefix lamp- --resume ./fleet-point -o json -n fleet
 """
 
@@ -56,11 +56,14 @@ $ holdfast device watch --prefix lamp- --resume ./fleet-point -o json -n fleet
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
-    help="Maximum number of devices. Default: 100 in a table, else all.",
+    help="Maximum number of devices. Default: 100 in a table, otherwise all.",
 )
-@click.option("--count", is_flag=True, help="Print only their number.")
+@click.option("--count", is_flag=True, help="Print only the number of devices.")
 @click.option(
-    "--count-by", metavar="PATH", multiple=True, help="Count the devices by this field. Up to 4 fields."
+    "--count-by",
+    metavar="PATH",
+    multiple=True,
+    help="Count the devices, grouped by this field. Up to 4 fields.",
 )
 @cluster_options
 @namespace_option
@@ -68,11 +71,12 @@ def list_devices(
     options: Options, selection: Fields, limit: int | None, count: bool, count_by: tuple[str, ...],
     namespace: str,
 ) -> None:  # fmt: skip
-    """Lists or counts devices. With -o json: one document a line.
+    """Lists or counts devices. With -o json, it prints one document per line.
 
-    A CONDITION is a PATH, one of = != < <= > >= has in, and a value. A PATH begins with desired/, reported/,
-    labels/ or delta/. Texts such as 1.10 are ordered as versions. PATH=null finds those without the field.
-    MQTT devices also have connection/state (connected, disconnected or unknown) and connection/rejected.
+    A CONDITION consists of a PATH, an operator (= != < <= > >= has in) and a value. The PATH begins with
+    desired/, reported/, labels/ or delta/. Strings such as 1.10 are compared as versions, and PATH=null finds
+    the devices that do not have the field. MQTT devices also have connection/state (connected, disconnected
+    or unknown) and connection/rejected.
     """
     if count or count_by:
         _count(options, namespace, selection, count_by, limit)
@@ -134,19 +138,20 @@ def _count(
         note(str(doubt))
 
 
-@click.option("--prefix", default="", help="Only names that start with this.")
+@click.option("--prefix", default="", help="Only devices whose names have this prefix.")
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many changes.")
 @click.option(
     "--resume", "file", type=StateFile(),
-    help="Store the position in this file. A later watch with it resumes there.",
+    help="Save the position in this file, so that a later watch can resume from it.",
 )  # fmt: skip
 @cluster_options
 @namespace_option
 def watch(options: Options, prefix: str, count: int | None, file: Path | None, namespace: str) -> None:
-    """Prints the changes of all devices as they happen.
+    """Prints changes to devices as they happen.
 
-    Each line is a device, a field and its new value; null: it was deleted. A device that is only heard has
-    not changed. With -o json: one line for each change of a document.
+    Each line has a device, a field and the new value, which is null if the field was deleted. A device that
+    only checks in, without changing anything, is not printed. With -o json there is one line for each change
+    to a document.
     """
     note_pattern(prefix)
     since = None if file is None else _read_point(file)
@@ -166,7 +171,7 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
             await follow(client)
         except HoldfastError as problem:
             if file is not None and (problem.reason is Reason.COMPACTED or problem.field == "point"):
-                note(f"to watch from now on, delete {file}. `device list` shows the present documents")
+                note(f"to watch from now on, delete {file}. `device list` shows the current documents")
             raise
 
     with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 SEARCH_S, MEMBERS_MAX, WARNINGS_MAX = 2.0, 3, 3
 """How long to look for a device that a pattern matches, and for how many names of a list."""
 
-_LITERAL = "If you mean this very name, add --literal"
+_LITERAL = "If you mean exactly this name, add --literal"
 _SETTING = re.compile(r"[\w/.\[\]-]+=[^=].*|\s*\{\s*\".*", re.DOTALL)
 _WILDCARD = re.compile(r"\.?\*|\?|\[.+\]|\{.+\}")
 _OTHER_SYNTAX = re.compile(r"[.,]|\[.*\]|^\s|[\s:+|!<>*-]$|^#?$")
@@ -232,7 +232,7 @@ async def check_new_device(devices: Devices, name: str) -> None:
         raise click.UsageError(f"{name!r} looks like a setting: name the device first. {_LITERAL}")
     if (other := await _meant_device(devices, name)) is not None:
         raise click.UsageError(
-            f"there is no device {name!r}, and a name is no pattern or list: name one device, such as"
+            f"there is no device {name!r}, and a name is not a pattern or list: name one device, such as"
             f" {shlex.quote(patches.printable(other))}, or change many with `holdfast rollout start`."
             f" {_LITERAL}"
         )
@@ -246,7 +246,7 @@ def is_like_several(name: str) -> bool:
 
 async def _meant_device(devices: Devices, name: str) -> str | None:
     """A device that the name would mean as a list or a pattern."""
-    with suppress(HoldfastError, TimeoutError):  # the caller may have the right to this name only
+    with suppress(HoldfastError, TimeoutError):  # the caller may have permission for this name only
         async with asyncio.timeout(SEARCH_S):
             members = [
                 each

@@ -162,8 +162,10 @@ class Import:
             raise InterruptedCommandError("interrupted: nothing was imported") from None
         if failures:
             where, cause = failures[0]
-            if self._overwrite and isinstance(cause, PermissionDeniedError):  # the right to write is enough
-                note("warning: the fields that --overwrite deletes are not counted without the right to read")
+            if self._overwrite and isinstance(cause, PermissionDeniedError):  # write permission is enough
+                note(
+                    "warning: the fields that --overwrite deletes are not counted without the read permission"
+                )
                 return
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
         self._check_texts()
@@ -181,7 +183,7 @@ class Import:
     def _check_texts(self) -> None:
         """A cell does not say whether 1234 is text, so only JSON or an option may change a field's type."""
         for number, (path, count) in enumerate(self._deletions.texts.most_common()):
-            change = f"{path} changes from text to a number or truth value on {count_text(count, 'device')}"
+            change = f"{path} changes from text to a number or boolean on {count_text(count, 'device')}"
             if column := self._sources.guessed.get(path):
                 text = (
                     f"{change}: use {column.as_kind('text')} to keep it text, or {column.as_kind('number')}"
@@ -226,13 +228,15 @@ class Import:
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
         else:
             code = EXIT_ERROR
-        done = f"Stopped after {self._counts.total()} of {total} devices, each of which is whole"
+        done = (
+            f"Stopped after {self._counts.total()} of {total} devices, each of which was imported completely"
+        )
         raise CommandError(
-            f"{where}: {cause}\n{done}. When the cause is gone, run it again to continue", code, cause
+            f"{where}: {cause}\n{done}. Fix the cause, then run the command again to continue", code, cause
         )
 
     async def _try(self, client: Client, outer_names: set[str]) -> None:
-        """A right to a prefix that covers the outer names covers all, so it stops no import midway."""
+        """Permission for a prefix that covers the outer names covers all, so no import stops midway."""
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
@@ -270,7 +274,7 @@ class Import:
             for name, values in after.items():
                 getattr(new.document, name).json = patches.dumps(values)
             if (outcome := await self._import_one(client, new)) == "kept":
-                raise error(Reason.CONDITION_FAILED, "another writer has created it meanwhile")
+                raise error(Reason.CONDITION_FAILED, "another writer created it during the import")
             return outcome
         texts: dict[str, Any] = effects.changes(before, after)
         if texts and not self._dry_run:

@@ -37,19 +37,23 @@ def _way_out(labels: tuple[tuple[str, str], ...]) -> str:
 
 
 _OPTIONS = (
-    click.option("--prefix", default="", help="Only names that start with this."),
+    click.option("--prefix", default="", help="Only devices whose names have this prefix."),
     click.option(
-        "--label", "labels", type=LABEL, multiple=True, help="Only with this label. May be repeated."
+        "--label", "labels", type=LABEL, multiple=True, help="Only devices with this label. May be repeated."
     ),
     click.option(
         "--where",
         metavar="CONDITION",
         multiple=True,
         callback=_checked,
-        help="Only where this holds, such as 'reported/firmware<1.2'. May be repeated.",
+        help="Only devices that match this condition, such as 'reported/firmware<1.2'. May be repeated.",
     ),
-    click.option("--differs", is_flag=True, help="Only those that have not confirmed all their settings."),
-    click.option("--silent-for", type=SECONDS, help="Only those not heard for this long, such as 10m."),
+    click.option("--differs", is_flag=True, help="Only devices that have not confirmed all their settings."),
+    click.option(
+        "--silent-for",
+        type=SECONDS,
+        help="Only devices that have not been heard from for this long, such as 10m.",
+    ),
 )
 
 

@@ -14,24 +14,24 @@ from holdfast_cli.files.devices import headers
 from holdfast_cli.files.options import encoding_option, separator_option
 
 IMPORT_EXAMPLES = """
-# Look first, then import a folder of AWS shadows, each named after its thing
+# Preview, then import a folder of AWS shadows, where each file is named after its thing
 $ holdfast device import shadows/ -n fleet --dry-run
 $ holdfast device import shadows/ -n fleet
 
-# A spreadsheet whose columns are settings
+# Import a spreadsheet whose columns are settings
 $ holdfast device import lamps.csv --other-columns desired -n fleet
 
-# A table of another platform
+# Import a table that another platform exported
 $ holdfast device import lora.csv --device-column dev_eui --other-columns labels -n fleet
 
-# Give each device a value of its own, and keep its other settings
+# Give each device its own value for one setting, and keep its other settings
 $ holdfast device import offsets.csv --merge --column Offset desired/offset -n fleet
 """
 EXPORT_EXAMPLES = """
-# All devices, for `holdfast device import`
+# Export all devices, in a form that `holdfast device import` reads
 $ holdfast device export fleet.json.gz -n fleet
 
-# Those of one site, for a spreadsheet
+# Export the devices of one site for a spreadsheet
 $ holdfast device export oslo.csv --label site=oslo -n fleet
 """
 
@@ -60,30 +60,31 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
 )
 @click.option(
     "--merge", is_flag=True,
-    help="In devices that exist, set the fields that the file has and keep the others. null deletes one.",
+    help="For existing devices, set the fields that are in the file and keep the others. null deletes a"
+    " field.",
 )  # fmt: skip
 @click.option(
     "--overwrite", is_flag=True,
-    help="In devices that exist, replace each section that the file has, which deletes its other fields.",
+    help="For existing devices, replace each section that is in the file, deleting its other fields.",
 )  # fmt: skip
 @dry_run_option
 @click.option(
     "--device-column", metavar="NAME",
-    help="The column of a table that names the devices. Default: device, id, name or the like.",
+    help="The table column with the device names. Default: device, id, name or similar.",
 )  # fmt: skip
 @click.option(
     "--column", "columns", metavar="NAME FIELD", nargs=2, multiple=True, callback=_columns,
-    help="What a column holds: a field such as desired/net/mtu, reported/fw:text or labels/site, or version"
-    " or skip. It also imports a column that looks like a secret. May be repeated.",
+    help="Map a column to a field, such as desired/net/mtu, reported/fw:text or labels/site, or to version"
+    " or skip. A column that looks like a secret is imported only if you map it. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--other-columns", "others", type=click.Choice(["desired", "reported", "labels", "skip"]),
-    help="Where the columns of a table go whose names begin with no section.",
+    help="Where to put table columns whose names do not begin with a section.",
 )  # fmt: skip
 @click.option(
     "--decimal",
     type=click.Choice(["point", "comma"]),
-    help="The decimal sign of a table. Default: detected.",
+    help="The decimal separator in a table. Default: detected.",
 )
 @separator_option
 @encoding_option
@@ -93,15 +94,17 @@ def import_devices(
     options: Options, paths: tuple[str, ...], merge: bool, overwrite: bool, dry_run: bool,
     encoding: str | None, namespace: str, **table: Any,
 ) -> None:  # fmt: skip
-    """Imports AWS shadows, Azure twins, Ditto things, tables and our own exports.
+    """Imports devices from AWS shadows, Azure twins, Ditto things, tables and Holdfast exports.
 
-    PATH is a file, a folder, or - for stdin. A file has JSON, JSON Lines or CSV, and may be compressed with
-    gzip. Its format is recognised. A table has the column device, and others such as desired/net/mtu,
-    reported/firmware:text and labels/site.
+    PATH is a file, a folder, or - for stdin. A file contains JSON, JSON Lines or CSV, and may be compressed
+    with gzip. The format is detected automatically. A table needs a `device` column, and has other columns
+    such as desired/net/mtu, reported/firmware:text and labels/site.
 
-    All files are checked first: if one device is wrong, none is imported. Versions and the times of fields
-    are kept. Devices do not count as heard, and those that exist stay as they are, so it is safe to repeat.
-    --merge and --overwrite change them, and first count the fields that they delete.
+    All files are validated first, and if any device is invalid, none is imported. Versions and field
+    timestamps are preserved. An import does not count as hearing from a device.
+
+    Existing devices are left unchanged, so it is safe to run the import again. To change them, use --merge or
+    --overwrite. Both first count the fields that they are going to delete.
     """
     if merge and overwrite:
         raise click.UsageError("give --merge or --overwrite, not both")
@@ -113,7 +116,7 @@ def import_devices(
 @click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 @click.option(
     "--format", "form", type=click.Choice(["holdfast", "csv", "aws", "azure", "ditto"]),
-    help="Default: csv if FILE ends with .csv, else holdfast.",
+    help="File format. Default: csv if FILE ends with .csv, otherwise holdfast.",
 )  # fmt: skip
 @selection_options
 @cluster_options
@@ -121,10 +124,11 @@ def import_devices(
 def export_devices(
     options: Options, file: Path | None, form: str | None, selection: dict[str, Any], namespace: str
 ) -> None:
-    """Writes devices to FILE, or to stdout, for `device import` or another system.
+    """Exports devices to FILE or stdout, for `device import` or for another system.
 
-    The format holdfast has values, versions and the times of fields. JSON is an array, or JSON Lines if FILE
-    ends with .jsonl. FILE is replaced when the export is complete, and compressed if it ends with .gz.
-    Each document is from one moment, but not all are from the same.
+    The holdfast format includes values, versions and field timestamps. JSON is written as an array, or as
+    JSON Lines if FILE ends with .jsonl. FILE is compressed if it ends with .gz, and is replaced only once the
+    export is complete. Each document is consistent in itself, but the export is not a snapshot of the whole
+    fleet.
     """
     exporting.export(options, namespace, None if str(file) == "-" else file, form, selection)

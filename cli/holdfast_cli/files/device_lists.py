@@ -161,7 +161,9 @@ def _of_json(lines: TextLines) -> Numbered:
         for name in _named(value):
             if not isinstance(name, str):
                 shown = json.dumps(name)[:80]
-                raise FileError(f"line {number}: {shown} is neither a name nor has it the field `device`")
+                raise FileError(
+                    f"line {number}: {shown} is neither a name nor an object with the field `device`"
+                )
             yield number, name
 
 
@@ -170,7 +172,7 @@ def _document(first: str, lines: TextLines) -> Any:
     for line in lines:
         parts.append(line)
         if (size := size + len(line)) > TEXT_BYTES_MAX:
-            raise FileError(f"its JSON has more than {TEXT_BYTES_MAX >> 20} MiB: give one name a line")
+            raise FileError(f"its JSON has more than {TEXT_BYTES_MAX >> 20} MiB: give one name per line")
     try:
         return json.loads("".join(parts))
     except json.JSONDecodeError as problem:

@@ -46,8 +46,8 @@ class Export(NamedTuple):
             line, value = item
             fields = self.fields(value) if isinstance(value, dict) else None
             if fields is None:
-                text = f"this is no row of {self.name}: {str(value)[:80]}"
-                yield BadRow(line, text, f"no row of {self.name}")
+                text = f"this is not a row of {self.name}: {str(value)[:80]}"
+                yield BadRow(line, text, f"not a row of {self.name}")
                 continue
             if "lease" in value:
                 remark(

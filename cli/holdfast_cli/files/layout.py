@@ -73,7 +73,7 @@ def find_table(
 def find_header(
     block: Sequence[str], separator: str | None, is_header: Callable[[Sequence[str]], bool], remedy: str = ""
 ) -> tuple[Dialect, int] | None:
-    """The dialect of a table with other columns than those of keys, and the line of their names.
+    """The dialect of a table whose columns are not key and value, and the line of their names.
 
     None: there is no such line. Raises FileError, which ends with `remedy` if a row is above that line.
     """

@@ -72,7 +72,7 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     except TextFileError as problem:
         raise FileError(str(problem)) from None
     if asked.redis_db is not None:
-        raise FileError("--redis-db is for a dump of Redis, and this is none")
+        raise FileError("--redis-db is for a Redis dump, and this file is not one")
     unreadable = tables.undecoded_line(block, lines.encoding)
     if unreadable is not None:
         raise FileError(

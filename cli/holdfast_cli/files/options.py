@@ -27,7 +27,7 @@ def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None
         return name if name is None else codecs.lookup(name).name
     except LookupError:
         raise click.BadParameter(
-            f"{name!r} is not known; names are such as cp1252, latin-1, utf-16-le"
+            f"{name!r} is not known; use a name such as cp1252, latin-1, utf-16-le"
         ) from None
 
 
@@ -38,27 +38,28 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None
 
 separator_option = click.option(
     "--separator", metavar="CHARACTER", callback=_separator,
-    help="Separator of a table: a character, or comma, semicolon, tab, pipe. Default: detected.",
+    help="Column separator: a character, or comma, semicolon, tab or pipe. Default: detected.",
 )  # fmt: skip
 encoding_option = click.option(
     "--encoding", metavar="NAME", callback=_encoding,
-    help="Encoding of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
+    help="File encoding, such as cp1252. Only needed if the file is not UTF-8 and has no byte-order mark.",
 )  # fmt: skip
 _OPTIONS = (
     click.option("--format", "form", type=click.Choice(FORMATS), help="File format. Default: detected."),
     separator_option,
     click.option(
-        "--header/--no-header", default=None, help="Whether a table has column names. Default: detected."
+        "--header/--no-header", default=None, help="Whether the table has a header row. Default: detected."
     ),
     click.option(
         "--columns", metavar="NAME,...", callback=_columns,
-        help="What the columns of a table are, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or -"
-        " for one that is not used.",
+        help="The table's columns, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or - to ignore a"
+        " column.",
     ),
     encoding_option,
     click.option(
         "--redis-db", type=click.IntRange(min=0), metavar="N",
-        help="Of a dump of Redis, read only this database. Default: the first; keys of others are reported.",
+        help="Read only this database from a Redis dump. Default: the first one; keys in other databases are"
+        " reported.",
     ),
 )  # fmt: skip
 

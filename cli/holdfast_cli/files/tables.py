@@ -293,7 +293,7 @@ def _remark_value(line: int, value: str, remark: Remark) -> None:
             line, "the value begins or ends with blanks, which are kept", f"{value!r:.80}: blanks are kept"
         )
     elif value in SPREADSHEET_ERRORS:
-        remark(line, "the value is an error of the spreadsheet", f"{value} is an error of the spreadsheet")
+        remark(line, "the value is a spreadsheet error", f"{value} is a spreadsheet error")
     else:
         _remark_export(line, value, remark)
 

@@ -10,40 +10,40 @@ from holdfast_cli.jobs.options import job_options, job_path
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
-# All jobs, and why one does not work
+# List all jobs, with the reason if one is not running
 $ holdfast job list
 
-# Keep a job away from its database for a while
+# Pause a job during maintenance of its database, then resume it
 $ holdfast job pause orders
 $ holdfast job resume orders
 """
 LIST_EXAMPLES = """
-# The jobs of all namespaces
+# List the jobs of all namespaces
 $ holdfast job list
 
-# Those of one, for a script
+# List the jobs of one namespace as JSON
 $ holdfast job list -n shop -o json
 """
 DELETE_EXAMPLES = """
-# Only if it has delivered all changes
+# Delete a job, but only if it has delivered all changes
 $ holdfast job delete orders
 
-# Discard those that it has not
+# Delete it and discard the undelivered changes
 $ holdfast job delete orders --confirm orders
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    text = """Lists, pauses and deletes the jobs of workers.
-
-    Each kind of job has its own command that creates one. NAME may be written NAMESPACE/NAME.
-    """
+    text = (
+        "Lists, pauses and deletes the jobs that workers run.\n\n"
+        "Each kind of job is created by its own command. You can write NAME as NAMESPACE/NAME."
+    )
     group = noun(root, "job", text, EXAMPLES)
     verb(group, "list", LIST_EXAMPLES)(list_jobs)
-    verb(group, "show", "# Why does it not work?\n$ holdfast job show orders")(show)
-    verb(group, "pause", "# Before its table is changed\n$ holdfast job pause orders")(pause)
-    verb(group, "resume", "# The job of namespace shop\n$ holdfast job resume shop/orders")(resume)
+    verb(group, "show", "# Find out why a job is not making progress\n$ holdfast job show orders")(show)
+    verb(group, "pause", "# Pause a job before you alter its table\n$ holdfast job pause orders")(pause)
+    verb(group, "resume", "# Resume a job in the namespace shop\n$ holdfast job resume shop/orders")(resume)
     verb(group, "delete", DELETE_EXAMPLES)(delete)
 
 
@@ -56,19 +56,23 @@ def list_jobs(options: Options, namespace: str | None) -> None:
 @click.argument("name")
 @job_options
 def show(options: Options, name: str, namespace: str | None) -> None:
-    """Shows a job's settings, its progress, and why it does not work."""
+    """Shows a job's settings, its progress, and any problem that is blocking it."""
     run(managing.show(options, job_path(namespace, name)))
 
 
 @click.argument("name")
 @click.option(
-    "--wait", "wait_s", type=SECONDS, default="60s", help="How long to wait for that. Default: 60s."
+    "--wait",
+    "wait_s",
+    type=SECONDS,
+    default="60s",
+    help="How long to wait for the worker to stop running the job. Default: 60s.",
 )
 @job_options
 def pause(options: Options, name: str, wait_s: float, namespace: str | None) -> None:
-    """Pauses a job, and returns when no worker runs it any more.
+    """Pauses a job, and returns once no worker is running it.
 
-    Its changes are kept meanwhile, up to the size of its queue.
+    While the job is paused, changes accumulate in its queue, up to the queue's size.
     """
     run(managing.pause(options, job_path(namespace, name), wait_s), writes=True)
 
@@ -76,15 +80,17 @@ def pause(options: Options, name: str, wait_s: float, namespace: str | None) -> 
 @click.argument("name")
 @job_options
 def resume(options: Options, name: str, namespace: str | None) -> None:
-    """Starts a job again that is paused or has stopped."""
+    """Resumes a job that is paused or has stopped."""
     run(managing.resume(options, job_path(namespace, name)), writes=True)
 
 
 @click.argument("name")
 @click.option(
-    "--confirm", metavar="NAME", help="Repeat the name to discard undelivered changes, or a running rollout."
+    "--confirm",
+    metavar="NAME",
+    help="The job's name, to confirm that you want to discard undelivered changes or a running rollout.",
 )
 @job_options
 def delete(options: Options, name: str, confirm: str | None, namespace: str | None) -> None:
-    """Deletes a job and its queue of changes. Keys and rows stay."""
+    """Deletes a job and its change queue. Keys and database rows are kept."""
     run(managing.delete(options, job_path(namespace, name), confirm), writes=True)

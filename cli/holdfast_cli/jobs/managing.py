@@ -48,7 +48,8 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
         jobs = tracker.jobs
         if await jobs.namespaces(to_read=True) == ():
             raise CommandError(
-                "jobs are shown to users with the right admin on their namespace, and you have none"
+                "jobs are shown only to users with the admin permission on the job's namespace, and you do"
+                " not have it on any namespace"
             )
         entries, workers = await jobs.entries(namespace), await jobs.workers()
         backlogs = await jobs.backlogs()
@@ -129,8 +130,8 @@ async def pause(options: Options, name: str, wait_s: float) -> None:
         entry = await tracker.pause(job, wait_s)
     if entry.holder:
         raise CommandError(
-            f"job {job.path} is not paused yet: worker {one_line(entry.holder)} is still at work after"
-            f" {wait_s:g} s. The pause stays in force; repeat the command to wait longer",
+            f"job {job.path} is not paused yet: worker {one_line(entry.holder)} is still running it after"
+            f" {wait_s:g} s. The pause stays in force; run the command again to wait longer",
             EXIT_UNKNOWN,
         )
     tracking.print_job(options, entry, "", "is paused: no worker runs it")
@@ -227,7 +228,7 @@ def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, An
 
 
 def _progress_text(entry: Entry) -> str:
-    if entry.job.kind == rollouts.KIND and entry.phase == "done":  # also if it has aborted
+    if entry.job.kind == rollouts.KIND and entry.phase == "done":  # even if it has aborted
         return "see `holdfast rollout status`"
     if (progress := entry.progress) is None:
         return ""

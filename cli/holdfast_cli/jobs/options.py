@@ -11,12 +11,15 @@ def destination_option(function: Function) -> Function:
     """--to. Pass its value through `tracking.destination_name`."""
     return click.option(
         "--to", "destination", metavar="DESTINATION", default="default", show_default=True,
-        help="A destination in the workers' configuration. With `holdfast dev`, also its URL or address.",
+        help="The name of a destination in the workers' configuration. With `holdfast dev`, you can also"
+        " give a URL or address.",
     )(function)  # fmt: skip
 
 
 def job_options(function: Function) -> Function:
-    option = click.option("-n", "--namespace", help="Only the jobs of this namespace. Default: of all.")
+    option = click.option(
+        "-n", "--namespace", help="Only the jobs of this namespace. Default: all namespaces."
+    )
     return cluster_options(option(function))
 
 

@@ -29,7 +29,7 @@ _EXIT_CODES: Final[dict[type, int]] = {ObstacleError: EXIT_REFUSED, UnfinishedEr
 
 @asynccontextmanager
 async def open_tracker(options: Options, namespace: str | None = None) -> AsyncIterator[Tracker]:
-    """Connects. The error of a procedure leaves it as that of a command."""
+    """Connects. A procedure's error is raised as a command's error."""
     async with open_client(options, namespace or options.namespace) as client:
         try:
             yield Tracker(client, note, lambda: dev_worker.folder_of(parse_endpoints(options.endpoints)))

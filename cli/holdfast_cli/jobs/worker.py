@@ -13,10 +13,10 @@ from holdfast._shared.distribution import install_command
 from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, verb
 
 EXAMPLES = """
-# Run the jobs that write to the destination `default`, a database
+# Run the jobs that write to a database, which becomes the destination `default`
 $ holdfast worker --database postgresql://shop@127.0.0.1/shop
 
-# With destinations and their secrets from a file
+# Read the destinations and their secrets from a file
 $ holdfast worker --config worker.toml --endpoints 10.0.0.1:7400 --http 0.0.0.0:7600
 """
 MODULES = ("sqlalchemy", "prometheus_client", "h11", "paho")
@@ -38,25 +38,27 @@ def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None
 
 @click.option(
     "--config", "file", type=click.Path(path_type=Path, dir_okay=False),
-    help="File with destinations (TOML): see docs/operations/workers.md. It is read every second.",
+    help="TOML file with destinations, described in docs/operations/workers.md. It is reloaded every second.",
 )  # fmt: skip
 @click.option(
     "--database", "databases", multiple=True, metavar="[NAME=]URL",
-    help="A database as a destination. NAME is `default` if left out. May be repeated.",
+    help="Add a database as a destination. NAME defaults to `default`. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--cluster", "clusters", multiple=True, metavar="[NAME=]HOST:PORT[,...]",
-    help="Another cluster, without rights, as a destination. May be repeated.",
+    help="Add another cluster as a destination, if it has access control off. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--broker", "brokers", multiple=True, metavar="[NAME=]mqtt://HOST:PORT",
-    help="An MQTT broker as a destination. May be repeated.",
+    help="Add an MQTT broker as a destination. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--http", "--http-address", metavar="ADDRESS", callback=_address,
     help="Address of /metrics, /healthz and /readyz. Default: 127.0.0.1:7600, if it is free.",
 )  # fmt: skip
-@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Default: text.")
+@click.option(
+    "--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format. Default: text."
+)
 @endpoints_option
 def worker(
     options: Options,
@@ -69,11 +71,11 @@ def worker(
 ) -> None:
     """Runs jobs, such as write-behind, until SIGTERM or Ctrl-C.
 
-    Start any number of workers. Each job runs on one that has its destination, and moves to another if that
-    one stops. A worker needs the right admin on the namespaces of its jobs.
+    You can start any number of workers. Each job runs on one worker that has the job's destination, and fails
+    over to another if that worker stops. A worker needs the `admin` permission on the namespaces of its jobs.
     """
     if options.is_shell:
-        raise click.UsageError("a worker needs a process of its own: run it outside of the shell")
+        raise click.UsageError("a worker needs its own process: run it outside of the shell")
     if any(importlib.util.find_spec(name) is None for name in MODULES):
         raise CommandError(f"the worker is not installed: {install_command('worker')}")
     from holdfast._shared import logs

@@ -34,56 +34,56 @@ _STATUS_COLUMNS: Columns[Fields] = {
 }
 
 EXAMPLES = """
-# Keep a copy of two namespaces of region eu in region us
+# Mirror two namespaces from region eu to region us
 $ holdfast mirror create shop devices --from eu --context us
 $ holdfast mirror status --context us
 
-# Region eu is lost
+# Fail over to us when region eu is lost
 $ holdfast mirror promote shop devices --context us
 
-# It is back
+# Fail back when eu has returned
 $ holdfast mirror reverse shop devices --from us --context eu
 $ holdfast mirror promote shop devices --planned --context eu
 """
 
 _CREATE = """
-# Workers of us reach eu as their destination eu
+# The workers in region us must have a destination called eu
 $ holdfast mirror create shop devices --from eu --context us
 
-# The source was restored, and is right: copy it again
+# Copy the source again after it has been restored from a backup
 $ holdfast mirror create shop --from eu --overwrite --context us
 """
 
 _STATUS = """
-# All mirrors of this cluster
+# Show all mirrors in this cluster
 $ holdfast mirror status
 
-# As a check in a script
+# Check the lag from a script
 $ holdfast mirror status shop --max-lag 2s -o json
 """
 
 _PROMOTE = """
-# The source is lost
+# Fail over after the source is lost
 $ holdfast mirror promote shop devices --context us
 
-# The source is alive: hand over without loss
+# Switch over without losing writes, while the source is still up
 $ holdfast mirror promote shop devices --planned --context us
 """
 
 _REVERSE = """
-# eu is back, and becomes the mirror of us
+# When eu has returned, make it the mirror of us
 $ holdfast mirror reverse shop devices --from us --save old-values --context eu
 """
 
 _DELETE = """
-# Stop following; the copy stays
+# Stop mirroring, but keep the copy
 $ holdfast mirror delete shop --context us
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "mirror", "Keeps a copy of namespaces of another region.", EXAMPLES)
+    group = noun(root, "mirror", "Mirrors namespaces from a cluster in another region.", EXAMPLES)
     verb(group, "create", _CREATE)(create_mirrors)
     verb(group, "status", _STATUS)(show_status)
     verb(group, "promote", _PROMOTE)(promote_mirrors)
@@ -100,10 +100,10 @@ def _namespaces(*, required: bool = True) -> Callable[[Function], Function]:
 
 
 def _source_option(*, required: bool) -> Callable[[Function], Function]:
-    default = "" if required else " Default: as at the creation."
+    default = "" if required else " Default: the source that the mirror was created with."
     return click.option(
         "--from", "source", metavar="CLUSTER", required=required, shell_complete=complete_context,
-        help=f"The source: a context, or HOST:PORT without TLS.{default}",
+        help=f"The source cluster: a context, or HOST:PORT if it does not use TLS.{default}",
     )  # fmt: skip
 
 
@@ -122,24 +122,25 @@ def _copy_options(function: Function) -> Function:
         _source_option(required=True),
         click.option(
             "--destination", metavar="NAME",
-            help="The source's name in the workers' configuration. Default: that of its context, or"
+            help="The source's name in the workers' configuration. Default: the name of its context, or"
             " `default`.",
         ),
         click.option(
             "--queue-size", "queue_bytes", type=BYTES, callback=_within(*QUEUE_BYTES, "1MiB to 1TiB"),
-            help="Size of the queue in each shard of the source. If it fills, the shard is copied again."
-            " Default: 64MiB.",
+            help="Size of the change queue in each shard of the source. If a queue fills up, its shard is"
+            " copied again. Default: 64MiB.",
         ),
         click.option(
             "--fence-after", "fence_after_ms", type=MILLISECONDS,
             callback=_within(*FENCE_AFTER_MS, "3s to 1m"),
-            help="The source refuses writes after this silence of the mirror. Default: never.",
+            help="Make the source refuse writes when it has not heard from the mirror for this long."
+            " Default: never.",
         ),
         click.option(
             "--save", "folder", type=click.Path(path_type=Path, file_okay=False), default=".",
-            help="The folder for the values that the copy replaces. Default: the current one.",
+            help="Folder in which to save the values that the copy replaces. Default: the current folder.",
         ),
-        click.option("--no-wait", is_flag=True, help="Do not wait for the first copy."),
+        click.option("--no-wait", is_flag=True, help="Do not wait for the initial copy."),
         cluster_options,
     )  # fmt: skip
     for option in reversed(options):
@@ -147,24 +148,30 @@ def _copy_options(function: Function) -> Function:
     return function
 
 
-@click.option("--overwrite", is_flag=True, help="Replace the keys here. Those that differ are saved first.")
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Overwrite existing keys in this cluster. Keys that differ from the source are saved first.",
+)
 @_copy_options
 def create_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> None:
-    """Makes namespaces of this cluster mirrors of those in another.
+    """Mirrors namespaces from another cluster into this one, for disaster recovery.
 
-    A namespace is created with the source's settings, or must be empty. A worker of this cluster copies the
-    keys, then each change. A mirror serves reads, and refuses writes. Repeat the command to continue after an
-    interruption, or to change --queue-size or --fence-after.
+    Each namespace is created with the source's settings. If it already exists, it must be empty. A worker of
+    this cluster copies the keys and then every change. A mirror serves reads, but refuses writes.
+
+    Run the command again to continue after an interruption, or to change --queue-size or --fence-after.
     """
     _copy(options, names, **asked)
 
 
 @_copy_options
 def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> None:
-    """Makes the old primary a mirror of the promoted side.
+    """Turns the old primary into a mirror of the promoted cluster.
 
-    Run it against the old primary. The promoted side wins. Each key that will be overwritten or deleted is
-    first saved to a file, in which the writes that never reached the mirror are marked.
+    Run this against the old primary. Where the two clusters differ, the promoted one wins. Every key that
+    will be overwritten or deleted is first saved to a file, which also marks the writes that never reached
+    the mirror.
     """
     _copy(options, names, **asked, overwrite=True, reverses=True)
 
@@ -181,14 +188,14 @@ def _copy(options: Options, names: tuple[str, ...], **asked: Any) -> None:
     type=SECONDS,
     default="10s",
     show_default=True,
-    help="The greatest lag that counts as healthy.",
+    help="Maximum lag that counts as healthy.",
 )
 @cluster_options
 def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> None:
-    """Shows how far mirrors are behind, in seconds and keys.
+    """Shows how far mirrors lag behind their sources, in seconds and in keys.
 
-    It needs neither the source nor a worker. Exit code 1: there is no mirror, or one has a problem, has not
-    ended its first copy, or lags more than --max-lag.
+    The command works without the source and without a worker. The exit code is 1 if there is no mirror, or if
+    a mirror has a problem, has not finished its initial copy, or lags by more than --max-lag.
     """
     rows = run(status.collect(options, names, max_lag_s))
     print_rows(options, rows, _STATUS_COLUMNS)
@@ -198,40 +205,52 @@ def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> N
 
 
 @_namespaces()
-@click.option("--planned", is_flag=True, help="The source is alive: fence it, take its last writes, promote.")
+@click.option(
+    "--planned",
+    is_flag=True,
+    help="Planned switchover while the source is up: fence the source, copy its last writes, then promote.",
+)
 @click.option(
     "--force", is_flag=True,
-    help="Also if the source may be alive, or the first copy is incomplete. Reopens a fenced old primary.",
+    help="Promote even if the source may still be up, or the initial copy is incomplete. This also reopens"
+    " an old primary that was fenced.",
 )  # fmt: skip
 @_source_option(required=False)
 @cluster_options
 def promote_mirrors(
     options: Options, names: tuple[str, ...], planned: bool, force: bool, source: str | None
 ) -> None:
-    """Lets mirrors accept writes, and names the time up to which they are complete.
+    """Fails over to mirrors: lets them accept writes, and prints the time up to which they are complete.
 
-    Without an option it is refused while the source answers. It needs no worker, and is safe to repeat. The
-    old primary refuses writes as soon as this command or a worker reaches it. --planned also waits until
-    the write-behind jobs of the source have stored their queues.
+    Without --planned or --force, the command refuses as long as the source answers. It needs no worker, and
+    is safe to run again.
+
+    The old primary is fenced, which means that it refuses writes, as soon as this command or a worker reaches
+    it. --planned also waits until the source's write-behind jobs have stored everything in their queues.
     """
     if planned and force:
-        raise click.UsageError("--planned loses no write, and --force may: give one of them")
+        raise click.UsageError("give only one of --planned (loses no writes) and --force (may lose some)")
     options.note_cluster()
     work = managing.promote(options, names, source, planned=planned, force=force)
-    run(work, continues="neither side may accept writes until you run the same command again")
+    run(work, continues="both sides may refuse writes until you run the same command again")
 
 
 @_namespaces()
-@click.option("--force", is_flag=True, help="Also without the other cluster, which then keeps its part.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Continue even if the other cluster cannot be reached. That cluster then keeps its side of the"
+    " mirror.",
+)
 @_source_option(required=False)
 @cluster_options
 def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source: str | None) -> None:
-    """Ends mirrors: deletes their jobs, and their queues at the source.
+    """Stops mirroring: deletes the mirrors' jobs, and their queues at the source.
 
-    The keys stay, and writes are still refused. Then delete the namespace, or use it apart from the source
-    with `holdfast mirror promote --force`.
+    The copied keys stay, and the namespace still refuses writes. You can then delete the namespace, or make
+    it independent of the source with `holdfast mirror promote --force`.
 
-    If the cluster of the copy is lost, run it against the source, with --force.
+    If the cluster with the copy is lost, run this command against the source, with --force.
     """
     options.note_cluster()
     run(managing.delete(options, names, source, force=force), writes=True)

@@ -127,7 +127,7 @@ async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
             if why:
                 display.show(0, 1, why)
             await asyncio.sleep(POLL_S)
-    raise CommandError(f"job {job.path} was deleted meanwhile")
+    raise CommandError(f"job {job.path} was deleted while this command was waiting")
 
 
 async def delete(options: Options, names: tuple[str, ...], source: str | None, *, force: bool) -> None:
@@ -185,7 +185,7 @@ def _bound_text(span: Fields, name: str) -> str:
 
 def _outcome(row: Fields) -> str:
     if not row["ranges"]:
-        return "Make sure that the other cluster accepts none."
+        return "Make sure that the other cluster accepts no writes."
     if row["lossless"]:
         return "No write was lost, and the old primary refuses writes."
     kept = f"It has every write that the source acknowledged before {row['complete_until']}."

@@ -9,10 +9,10 @@ from holdfast_cli.jobs.options import destination_option
 from holdfast_cli.mqtt import create as creating
 
 EXAMPLES = """
-# Serve the devices of `fleet` at the workers' broker `default`
+# Serve the devices of `fleet` through the broker that the workers call `default`
 $ holdfast mqtt create -n fleet
 
-# With `holdfast dev`, and for firmware that also writes its own settings
+# With `holdfast dev`: give the broker's URL, and let the firmware write its own settings
 $ holdfast mqtt create -n fleet --to mqtt://127.0.0.1:1883 --allow desired
 """
 RIGHTS = ("desired", "delete", "named")
@@ -20,14 +20,14 @@ RIGHTS = ("desired", "delete", "named")
 
 def register(root: click.Group) -> None:
     """Registers the command."""
-    group = noun(root, "mqtt", "Serves devices at an MQTT broker, with AWS's shadow topics.", EXAMPLES)
+    group = noun(root, "mqtt", "Bridges devices to an MQTT broker, with AWS shadow topics.", EXAMPLES)
     verb(group, "create", EXAMPLES)(create)
 
 
 def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[str]:
     words = {word.strip() for each in given for word in each.split(",")}
     if unknown := words - set(RIGHTS):
-        raise click.BadParameter(f"{min(unknown)[:80]!r} is none of {', '.join(RIGHTS)}")
+        raise click.BadParameter(f"{min(unknown)[:80]!r} is not one of {', '.join(RIGHTS)}")
     return sorted(words)
 
 
@@ -35,13 +35,13 @@ def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, 
 @destination_option
 @click.option(
     "--prefix", default="$aws/things", show_default=True,
-    help="Topics are PREFIX/DEVICE/shadow/... Put a $ in single quotes.",
+    help="Topics have the form PREFIX/DEVICE/shadow/... If the prefix contains a $, put it in single quotes.",
 )  # fmt: skip
 @click.option(
     "--allow", metavar="desired,delete,named", multiple=True, callback=_rights,
     help="Let devices also write `desired`, delete their documents, or use named shadows.",
 )  # fmt: skip
-@click.option("--replace", is_flag=True, help="If the job exists, give it these options.")
+@click.option("--replace", is_flag=True, help="If the job already exists, update it with these options.")
 @cluster_options
 @namespace_option
 def create(
@@ -53,13 +53,13 @@ def create(
     replace: bool,
     namespace: str,
 ) -> None:
-    """Creates a bridge between a broker and the devices of a namespace.
+    """Creates a bridge between an MQTT broker and the devices of a namespace.
 
-    It is a job, called mqtt unless you give a NAME; `holdfast job` shows, pauses and deletes it. If the
-    worker cannot use the broker, no job is left behind.
+    The bridge is a job, which is called mqtt unless you give a NAME. Use `holdfast job` to show, pause or
+    delete it. If the worker cannot use the broker, the command leaves no job behind.
 
-    The bridge trusts the name in a topic, so the broker must confine each device to its own topics: see
-    docs/guide/mqtt.md.
+    The bridge trusts the device name in a topic, so the broker must restrict each device to its own topics.
+    See docs/guide/mqtt.md.
     """
     work = creating.create(options, namespace, name, destination, prefix, allow, replace=replace)
-    run(work, continues=f"if job {name} exists, it goes on: see `holdfast job show {name}`")
+    run(work, continues=f"if job {name} exists, it continues to run: see `holdfast job show {name}`")

@@ -1,4 +1,4 @@
-"""`holdfast namespace`: settings, figures of use, and advice on the size."""
+"""`holdfast namespace`: settings, usage statistics, and advice on the size."""
 
 from holdfast_cli.lazy import load_on_use
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from holdfast_cli.namespace.simulation import Prediction
 
 EXAMPLES = """
-# The hit ratio with half, twice and four times the budget
+# Predict the hit ratio with half, twice and four times the budget
 $ holdfast namespace advise pages
 """
 
@@ -40,8 +40,8 @@ _LEAST: Final = {"budget_bytes": 1 << 20, "max_bytes": 1024, "max_keys": 1}
 def advise(options: Options, name: str) -> None:
     """Predicts the hit ratio of a namespace at half, twice and four times its size.
 
-    The nodes keep a sample of the latest reads and writes, without keys or values. This command replays it
-    with the namespace's eviction policy. It changes nothing, and takes a few seconds.
+    The nodes keep a sample of recent reads and writes, without keys or values. This command replays the
+    sample against the namespace's eviction policy. It takes a few seconds and changes nothing.
     """
     namespace, warning = ask(options, lambda admin: find(admin, name))
     warn(options, warning)

@@ -76,16 +76,16 @@ $ holdfast namespace show default
 """
 
 _CREATE = """
-# Never evict keys; at most 256 MiB per shard
+# Never evict keys, and allow at most 256 MiB per shard
 $ holdfast namespace create alarms --budget 256MiB --noevict
 
-# A tenant with at most 10 GiB in all shards together, and 5000 operations a second
+# Give a tenant a quota of 10 GiB and a rate limit of 5000 operations per second
 $ holdfast namespace create shop --max-bytes 10GiB --max-rate 5000
 
-# Four shards; keys of one device, such as device/17/mode, always stay in the same shard
+# Start with four shards, and keep the keys of one device, such as device/17/mode, in the same shard
 $ holdfast namespace create fleet --unit 2 --cut device/3 --cut device/5 --cut device/7
 
-# Keys that start with a serial number, spread evenly over eight shards by hash
+# Spread keys that start with a serial number evenly over eight shards, by hash
 $ holdfast namespace create devices --unit 1 --hashed --shards 8
 """
 
@@ -104,10 +104,10 @@ $ holdfast namespace set alarms --replicas 5 --noevict
 """
 
 _DELETE = """
-# On a terminal, asks for the name again
+# On a terminal, this asks you to type the name again
 $ holdfast namespace delete fleet
 
-# In a script
+# Delete it from a script, without a prompt
 $ holdfast namespace delete fleet --confirm fleet
 
 # Show what would be deleted
@@ -185,7 +185,7 @@ def list_namespaces(options: Options) -> None:
 
 
 def _at_least(namespace: Namespace, figure: str) -> str | None:
-    """A figure of its content. `>=`: some shards have no leader that reports theirs."""
+    """A statistic of its content. `>=`: some shards have no leader that reports theirs."""
     if namespace.uncounted_shards >= namespace.shards > 0:
         return None
     return f">= {figure}" if namespace.uncounted_shards else figure
@@ -194,10 +194,10 @@ def _at_least(namespace: Namespace, figure: str) -> str | None:
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
-    """Shows one namespace with its policy, its use of limits, its figures and its consumers.
+    """Shows a namespace's policy, its usage against its limits, its statistics and its consumers.
 
-    The figures are sums over all nodes. Recent ones cover the last 10 to 15 seconds. Totals count from the
-    start of each node.
+    The statistics are summed over all nodes. The recent ones cover the last 10 to 15 seconds, and the totals
+    count from the start of each node.
     """
 
     async def read(admin: Connection) -> tuple[Namespace, str, Fields]:
@@ -249,18 +249,18 @@ BUDGET = click.option(
     "--budget",
     "budget_bytes",
     type=BYTES,
-    help="Maximum size of the keys in one shard, such as 256MiB. --max-bytes takes its place.",
+    help="Maximum size of the keys in one shard, such as 256MiB. If --max-bytes is set, it applies instead.",
 )
 
 LEASES = click.option(
     "--leases/--no-leases", default=None,
-    help="Whether leaders serve linearizable reads by a lease. That is faster, but depends on the clocks of"
-    " the nodes, and a failover takes about 0.3 s. A new namespace has none.",
+    help="Whether leaders serve linearizable reads under a read lease. Reads are then faster, but depend on"
+    " the nodes' clocks, and a failover takes about 0.3 s. Off in a new namespace.",
 )  # fmt: skip
 EVICTION = click.option(
     "--eviction", metavar="POLICY",
-    help="Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo, random or clock."
-    " A new namespace has adaptive.",
+    help="Eviction policy of a full shard: adaptive, lru, lfu, slru, lru-k, fifo, random or clock. A new"
+    " namespace uses adaptive.",
 )  # fmt: skip
 
 
@@ -273,25 +273,31 @@ EVICTION = click.option(
 )
 @click.option(
     "--strict-ttl", is_flag=True,
-    help="Never return an expired key, by the clock of the replica that answers.",
+    help="Never return a key that has expired according to the clock of the replica that answers.",
 )  # fmt: skip
 @LEASES
 @click.option(
-    "--replicas", type=click.IntRange(1, 7), default=3, show_default=True, help="Replicas of each shard."
+    "--replicas",
+    type=click.IntRange(1, 7),
+    default=3,
+    show_default=True,
+    help="Number of replicas of each shard.",
 )
 @click.option(
     "--unit", "unit_parts", type=click.IntRange(0, 16), default=0,
-    help="Keys that share this many leading parts form a unit and always stay in the same shard."
-    " Default: each key is its own unit.",
+    help="Keys whose first parts, up to this number, are the same form a unit, and always stay in the same"
+    " shard. Default: each key is its own unit.",
 )  # fmt: skip
-@click.option("--unit-separator", callback=_one_byte, help="The byte between the parts of a key. Default: /.")
+@click.option(
+    "--unit-separator", callback=_one_byte, help="The byte that separates the parts of a key. Default: /."
+)
 @click.option(
     "--hashed", is_flag=True,
-    help="Distribute keys by the hash of their unit. Use it for keys that grow, such as serial numbers.",
+    help="Distribute keys by the hash of their unit. Use this for sequential keys, such as serial numbers.",
 )  # fmt: skip
 @click.option(
     "--shards", type=CountOrAuto(4096),
-    help="Initial number of shards. Needs --hashed or --cut. auto: one for each node, with --hashed.",
+    help="Initial number of shards. Needs --hashed or --cut. With --hashed, auto creates one shard per node.",
 )  # fmt: skip
 @click.option(
     "--cut", "cuts", multiple=True, metavar="KEY", help="Start a new shard at this key. May be repeated."
@@ -306,10 +312,10 @@ def create(
 ) -> None:  # fmt: skip
     """Creates a namespace.
 
-    NAME has 1 to 64 characters of a-z 0-9 . _ - and starts and ends with a letter or digit.
+    NAME consists of 1 to 64 characters from a-z 0-9 . _ - and must start and end with a letter or digit.
 
-    With --hashed, keys are only ordered within a unit. A scan, delete or watch over more than one unit
-    reaches every shard.
+    With --hashed, keys are ordered only within a unit, so a scan, delete or watch that spans more than one
+    unit goes to every shard.
     """
     if not NAMESPACE.match(name):
         raise click.UsageError(f"{name!r} is not a valid name: use 1 to 64 characters of a-z 0-9 . _ -")
@@ -348,13 +354,15 @@ def create(
 @limit_options
 @BUDGET
 @EVICTION
+@click.option("--noevict/--evict", default=None, help="Whether a full shard refuses writes or evicts keys.")
 @click.option(
-    "--noevict/--evict", default=None, help="When the budget is full, refuse writes, or evict keys."
+    "--strict-ttl/--no-strict-ttl", default=None, help="Whether an expired key must never be returned."
 )
-@click.option("--strict-ttl/--no-strict-ttl", default=None, help="Whether to never return an expired key.")
 @LEASES
 @click.option(
-    "--replicas", type=click.IntRange(1, 7), help="Replicas of each shard. The planner adds or removes them."
+    "--replicas",
+    type=click.IntRange(1, 7),
+    help="Number of replicas of each shard. The planner adds or removes replicas to match.",
 )
 @dry_run_option
 @cluster_options
@@ -364,7 +372,8 @@ def set_policy(
 ) -> None:  # fmt: skip
     """Changes the policy of a namespace.
 
-    Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
+    Settings that you do not specify stay as they are. --unit and --hashed are fixed when the namespace is
+    created.
     """
     if {budget_bytes, eviction, noevict, strict_ttl, leases, replicas, *limits.values()} == {None}:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
@@ -380,14 +389,19 @@ def set_policy(
 
 
 @click.argument("name")
-@click.option("--confirm", metavar="NAME", help="Repeat the name. Without it, a terminal asks for it.")
+@click.option(
+    "--confirm",
+    metavar="NAME",
+    help="The namespace's name again, as confirmation. On a terminal, you are asked for it if you leave this"
+    " out.",
+)
 @dry_run_option
 @cluster_options
 def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> None:
     """Deletes a namespace and all its keys.
 
-    This cannot be undone. The cluster refuses while the namespace has a consumer, or a job that has not
-    ended. Jobs that have ended are deleted with it.
+    This cannot be undone. The cluster refuses while the namespace has a consumer or an unfinished job.
+    Finished jobs are deleted along with the namespace.
     """
     if not dry_run:
         options.note_cluster()

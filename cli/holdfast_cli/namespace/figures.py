@@ -1,4 +1,4 @@
-"""The figures of `holdfast namespace show`: the sums over all nodes, as JSON and as text."""
+"""The statistics of `holdfast namespace show`: the sums over all nodes, as JSON and as text."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
 
 
 def json_of(fields: Fields) -> Fields:
-    """Sums that lack a node move to `partial`, so that no script takes them for those of the namespace."""
+    """Sums that lack a node move to `partial`, so that no script takes them for namespace totals."""
     if not fields["unanswered"] or fields["total"] is None:
         return fields | {"partial": None}
     unknown = {"watches": None, **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")}}
@@ -136,9 +136,9 @@ def percent_text(ratio: float | None) -> str | None:
 
 
 def note_unanswered(unanswered: Iterable[Fields]) -> None:
-    """Prints which nodes the figures lack."""
+    """Prints which nodes are missing from the statistics."""
     for each in unanswered:
         if each["node"] is None:
-            note(f"the figures are {UNKNOWN}: {each['problem']}")
+            note(f"the statistics are {UNKNOWN}: {each['problem']}")
         else:
             note(f"the share of node {each['node']} is {UNKNOWN}: {each['problem']}")

@@ -19,11 +19,23 @@ if TYPE_CHECKING:
 
 # The field of NamespaceLimits -> its option, the type of that, and its help.
 _OPTIONS = {
-    "bytes": ("--max-bytes", SIZE_LIMIT, "Size of the keys of all shards together, such as 10GiB"),
-    "keys": ("--max-keys", COUNT_LIMIT, "Number of keys of all shards together, such as 1M"),
-    "operations_per_s": ("--max-rate", RATE_LIMIT, "Operations a second in the cluster, such as 20k"),
-    "bytes_per_s": ("--max-bandwidth", BANDWIDTH_LIMIT, "Bytes a second in the cluster, such as 10MiB"),
-    "watches": ("--max-watches", COUNT_LIMIT, "Open watches in the cluster, such as 100"),
+    "bytes": (
+        "--max-bytes",
+        SIZE_LIMIT,
+        "Quota for the size of the keys in all shards together, such as 10GiB",
+    ),
+    "keys": ("--max-keys", COUNT_LIMIT, "Quota for the number of keys in all shards together, such as 1M"),
+    "operations_per_s": (
+        "--max-rate",
+        RATE_LIMIT,
+        "Cluster-wide rate limit in operations per second, such as 20k",
+    ),
+    "bytes_per_s": (
+        "--max-bandwidth",
+        BANDWIDTH_LIMIT,
+        "Cluster-wide rate limit in bytes per second, such as 10MiB",
+    ),
+    "watches": ("--max-watches", COUNT_LIMIT, "Maximum number of open watches in the cluster, such as 100"),
 }
 
 

@@ -34,18 +34,18 @@ PLAN_S = 30.0
 APPLY_S = 3600.0
 
 PLAN_EXAMPLE = """
-# Show what is lost, and how each range would serve again
+# Show what would be lost, and how each key range would be recovered
 $ holdfast recover plan
 """
 APPLY_EXAMPLE = """
-# Carry out that plan, once nodes 2 and 3 are switched off
+# Apply that plan, once nodes 2 and 3 are switched off
 $ holdfast recover apply 4f1c9a2e --confirm-off 2,3
 """
 
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    text = "Revives a cluster that has lost a majority for good."
+    text = "Recovers a cluster that has permanently lost its quorum."
     group = noun(root, "recover", text, PLAN_EXAMPLE + APPLY_EXAMPLE)
     verb(group, "plan", PLAN_EXAMPLE)(plan)
     verb(group, "apply", APPLY_EXAMPLE)(apply)
@@ -53,11 +53,13 @@ def register(root: click.Group) -> None:
 
 @cluster_options
 def plan(options: Options) -> None:
-    """Shows what a recovery would do and lose. Changes nothing.
+    """Shows what a disaster recovery would do and what it would lose, without changing anything.
 
-    It names the nodes that do not answer. For each range without a majority it names the surviving replica,
-    and the time up to which that one has every acknowledged write. It refuses if one of those nodes answers
-    this command, and so does `recover apply`.
+    The command lists the nodes that do not answer. For each key range without a quorum, it shows the
+    surviving replica and the time up to which that replica has every acknowledged write.
+
+    If one of the supposedly missing nodes answers this command directly, the command refuses, and so does
+    `recover apply`.
     """
     found = ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
     if options.is_json:
@@ -77,8 +79,8 @@ def plan(options: Options) -> None:
         namespaces and f"ALL KEYS of {count_text(len(empty), 'range')} will be lost, in: {namespaces}",
         found.shards_kept and f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
         found.placement_lost and "the placement group has lost its majority",
-        f"rights will be {'on' if found.access_enabled else 'OFF'}",
-        f"users, roles and tokens will be those of version {found.access_version}, the newest that survived",
+        f"access control will be {'on' if found.access_enabled else 'OFF'}",
+        f"users, roles and tokens will come from version {found.access_version}, the newest that survived",
         found.finalizes_upgrade and "this finalizes the upgrade: older versions cannot be used afterwards",
         found.unfinished and "a recovery has begun and must be finished",
     )
@@ -90,7 +92,7 @@ def plan(options: Options) -> None:
         note("\nIf missing nodes can be started and were not given up yet, start them first.")
     else:
         note("\nIf the missing nodes can be started, start them instead: then nothing is lost.")
-    note(f"Once they are switched off for good:\n  holdfast recover apply {found.id} --confirm-off {lost}")
+    note(f"Once they are switched off permanently:\n  holdfast recover apply {found.id} --confirm-off {lost}")
 
 
 @click.argument("plan_id", metavar="PLAN")
@@ -98,21 +100,22 @@ def plan(options: Options) -> None:
     "--confirm-off",
     "off",
     type=NODE_IDS,
-    help="The nodes that the plan gives up. You confirm that they are switched off, not only cut off.",
+    help="The nodes that the plan gives up. By listing them you confirm that they are switched off, not just"
+    " unreachable.",
 )
 @cluster_options
 def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
-    """Carries out a plan of `holdfast recover plan`. This cannot be undone.
+    """Applies a plan from `holdfast recover plan`. This cannot be undone.
 
-    The missing nodes can never return with their data. Writes that only they had are lost. If the command is
-    interrupted, run it again.
+    The missing nodes can never rejoin with their data, and any writes that only they had are lost. If the
+    command is interrupted, run it again.
     """
     with sendable():
         request = recovery_pb2.ApplyRecoveryRequest(id=plan_id.encode(errors="replace").decode(), off=off)
     ask(options, partial(_check_lost_nodes, timeout_s=max(options.timeout_s, PLAN_S)))
     answer = ask(
         options, lambda admin: admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S)),
-        writes=True, continues="the recovery continues. Run this command again to see its end",
+        writes=True, continues="the recovery continues. Run this command again to wait for it to finish",
         if_unknown="run this command again once the node is back, or `holdfast recover plan` on another one",
     )  # fmt: skip
     done = answer.plan if answer.HasField("plan") else None  # None: the plan had been applied before

@@ -12,10 +12,10 @@ from holdfast_cli.parameters import CountOrAuto
 from holdfast_cli.server import requirements
 
 EXAMPLES = """
-# Every start, also the first: the unit of `holdfast node install` runs this
+# The systemd unit from `holdfast node install` runs this at every start, including the first
 $ holdfast serve --config /etc/holdfast/node.toml
 
-# Without a file: one more node for the cluster of `holdfast dev`
+# Add a node to the `holdfast dev` cluster, without a configuration file
 $ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
 """
 
@@ -30,34 +30,51 @@ def register(root: click.Group) -> None:
     help="Configuration file (TOML), described in docs/reference/config.md. HOLDFAST_* environment variables"
     " override it.",
 )  # fmt: skip
-@click.option("--seeds", metavar="ADDRESS[,...]", help="The hosts of the cluster that `cluster_id` names.")
+@click.option(
+    "--seeds", metavar="ADDRESS[,...]", help="The hosts of the cluster that is named in `cluster_id`."
+)
 @click.option("--init", is_flag=True, help="Create the node's data directory. First start only.")
-@click.option("--restore", is_flag=True, help="As --init, but serve only after `holdfast backup restore`.")
+@click.option(
+    "--restore", is_flag=True, help="Like --init, but do not serve until `holdfast backup restore` has run."
+)
 @click.option("--join", metavar="ADDRESS", help="Join the cluster of the node at HOST:PORT.")
 @click.option("--address", metavar="ADDRESS", help="gRPC address, HOST:PORT.")
 @click.option(
     "--advertise",
     metavar="ADDRESS",
-    help="Address at which others reach the node, if it differs.",
+    help="Address at which others reach the node, if it differs from --address.",
 )
 @click.option(
-    "--http", metavar="ADDRESS", help="Address of /metrics, /healthz and /readyz. Default: gRPC + 100."
+    "--http",
+    metavar="ADDRESS",
+    help="Address of /metrics, /healthz and /readyz. Default: the gRPC port + 100.",
 )
 @click.option("--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
-@click.option("--zone", help="Failure domain.")
-@click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
+@click.option("--zone", help="The node's zone (failure domain).")
 @click.option(
-    "--peer-port", type=click.IntRange(1, 65_535), help="Port for other nodes. Default: gRPC + 10000."
+    "--weight",
+    type=click.IntRange(0, 10_000),
+    help="The node's relative share of data and leaders. Default: 100.",
+)
+@click.option(
+    "--peer-port",
+    type=click.IntRange(1, 65_535),
+    help="Port for traffic between nodes. Default: the gRPC port + 10000.",
 )
 @click.option(
     "--processes", type=CountOrAuto(64),
-    help="Nodes to run, each on one core. auto: as many as fit at the first start. Default: 1.",
+    help="Number of nodes to run, each using one core. auto runs as many as fit at the first start. Default:"
+    " 1.",
 )  # fmt: skip
-@click.option("--shared-port", type=click.IntRange(1, 65_535), help="A port on which all of them listen.")
+@click.option(
+    "--shared-port",
+    type=click.IntRange(1, 65_535),
+    help="An additional port on which all these nodes listen.",
+)
 @click.option("--tls-ca", metavar="FILE", help="The CAs that sign the certificates of nodes and clients.")
 @click.option("--tls-cert", metavar="FILE", help="Certificate of this node.")
-@click.option("--tls-key", metavar="FILE", help="Its private key.")
-@click.option("--insecure", is_flag=True, help="Permit plaintext with other machines.")
+@click.option("--tls-key", metavar="FILE", help="Private key of that certificate.")
+@click.option("--insecure", is_flag=True, help="Allow unencrypted connections with other machines.")
 def serve(
     _options: Options,
     file: Path | None,
@@ -79,13 +96,15 @@ def serve(
     processes: int | str | None,
     shared_port: int | None,
 ) -> None:
-    """Runs a node, or several, until SIGTERM or Ctrl-C.
+    """Runs one or more nodes until SIGTERM or Ctrl-C.
 
-    With `seeds` in its configuration, an empty node joins under a new id, or waits for `holdfast cluster
-    init`. The id is stored in the data directory. --init, --restore and --join are for files without `seeds`.
+    If the configuration has `seeds`, a node without data joins the cluster under a new id, or waits for
+    `holdfast cluster init`. The id is stored in the data directory. --init, --restore and --join are only for
+    configurations without `seeds`.
 
-    The gRPC port also serves the console and JSON over HTTP, by default only while rights are on: see
-    docs/operations/web.md. OTEL_* variables turn tracing on: see docs/operations/tracing.md.
+    The gRPC port also serves the console and JSON over HTTP, by default only while access control is on (see
+    docs/operations/web.md). The OTEL_* environment variables turn tracing on (see
+    docs/operations/tracing.md).
     """
     if file is None and join is None and seeds is None:
         raise click.UsageError("give --config FILE, or --join ADDRESS with --address and --data")

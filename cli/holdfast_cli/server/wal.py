@@ -29,7 +29,7 @@ $ holdfast wal dump ./.holdfast/node-1/data --group 2 -o json
 """
 
 _VERIFY = """
-# Exit code 0: a node would start with it; 1: it is damaged
+# Exit code 0 if a node would start with this WAL, 1 if it is damaged
 $ holdfast wal verify ./.holdfast/node-1/data
 """
 
@@ -63,10 +63,10 @@ def _open(data: Path) -> tuple[Any, Any]:
 @click.option("--group", type=int, help="Only records of this group.")
 @output_option
 def dump(options: Options, data: Path, group: int | None) -> None:
-    """Prints the records of a node's WAL.
+    """Prints the records in a node's WAL.
 
-    DATA is the node's data directory. Segments are printed from the oldest on, including records that later
-    ones have superseded. Columns: segment, offset, sequence number, kind, group, fields.
+    DATA is the node's data directory. Segments are printed oldest first, including records that later ones
+    have superseded. The columns are segment, offset, sequence number, kind, group and fields.
     """
     inspect, disk = _open(data)
     for line in inspect.dump(disk):
@@ -85,8 +85,9 @@ def dump(options: Options, data: Path, group: int | None) -> None:
 def verify(ctx: click.Context, options: Options, data: Path) -> None:
     """Checks a node's WAL for damage.
 
-    Reads the whole WAL in the data directory DATA, and compares it with the files that show how long it was,
-    as a start of the node does. Exit code 1: the node would refuse to start.
+    The command runs the same check as a starting node: it reads the whole WAL in the data directory DATA, and
+    compares it with the files that record how long the WAL was. The exit code is 1 if the node would refuse
+    to start.
     """
     _, disk = _open(data)
     from holdfast_raft.node.intact_log import verify_log

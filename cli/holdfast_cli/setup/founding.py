@@ -1,4 +1,4 @@
-"""`holdfast cluster init`: asks the first host to found the cluster, and waits until the others are in it.
+"""`holdfast cluster init`: asks the first host to bootstrap the cluster, and waits for the others to join.
 
 The node checks that all hosts are empty (holdfast_node/process/waiting.py). It cannot know that they once had
 data, so the context remembers how far this command has come.
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
 
 EXAMPLES = """
-# Found the cluster of the current context
+# Bootstrap the cluster of the current context
 $ holdfast cluster init
 
-# After the loss of all disks: found it again, to restore a backup
+# After losing all disks, bootstrap it again so that you can restore a backup
 $ holdfast cluster init --restore
 """
 
@@ -43,37 +43,53 @@ _UNFINISHED: Final = ("begun", "founded", "restoring")
 
 
 class Result(NamedTuple):
-    """The JSON fields. founded: by this run."""
+    """The JSON fields. founded: this run bootstrapped the cluster."""
 
     cluster_id: str
     founded: bool
     rights: bool
 
 
-@click.option("--restore", is_flag=True, help="Serve only after `holdfast backup restore`. Implies --again.")
-@click.option("--again", is_flag=True, help="Found it although it has existed before, and its data is lost.")
-@click.option("--wait", "wait_s", type=SECONDS, default="2m", help="Time limit for all of it. Default: 2m.")
+@click.option(
+    "--restore", is_flag=True, help="Do not serve until `holdfast backup restore` has run. Implies --again."
+)
+@click.option(
+    "--again", is_flag=True, help="Bootstrap the cluster even though it existed before and has lost its data."
+)
+@click.option(
+    "--wait", "wait_s", type=SECONDS, default="2m", help="Timeout for the whole command. Default: 2m."
+)
 @cluster_options
 def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
-    """Founds the cluster, once all its hosts answer and are empty.
+    """Bootstraps the cluster, once all its hosts answer and are empty.
 
-    It waits until all have joined and hold the replicas. With TLS, rights are on from the start. It needs
-    the certificate of the user admin, or the admin.sock of the host whose address sorts first.
+    The command waits until all hosts have joined and hold their replicas. With TLS, access control is on from
+    the start. You need the certificate of the user admin, or the admin.sock of the host whose address sorts
+    first.
 
-    It is safe to run again: it finishes an interrupted run, and otherwise leaves a cluster as it is.
+    It is safe to run again: it finishes an interrupted bootstrap, and otherwise leaves an existing cluster
+    unchanged.
     """
     founding = _Founding(options, wait_s, restore=restore, again=again or restore)
     found = ask(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
-    what = "is founded" if found.founded else "exists already"
-    text = f"cluster {found.cluster_id} {what}; rights are {'on' if found.rights else 'off'}"
+    what = "is bootstrapped" if found.founded else "already exists"
+    text = f"cluster {found.cluster_id} {what}; access control is {'on' if found.rights else 'off'}"
     print_result(options, found._asdict(), text)
     if founding.awaits_restore:
         remark(options, "It serves no keys yet. Next: holdfast backup restore")
         return
     if restore:
-        warn(options, "it serves, and waits for no restore: it has had one, or was founded without --restore")
+        warn(
+            options,
+            "the cluster is serving, and is not waiting for a restore: it has already been restored, or was"
+            " bootstrapped without --restore",
+        )
     if not found.rights and options.tls:
-        warn(options, "every certificate of the CA may do everything until you run `holdfast auth enable`")
+        warn(
+            options,
+            "every client with a certificate from the CA may do everything until you run"
+            " `holdfast auth enable`",
+        )
 
 
 class _Founding:
@@ -139,8 +155,8 @@ class _Founding:
             raise next((each for each in failures if not _may_pass(each)), failures[0])
         if self._state not in ("", "begun") and not self._again:
             raise CommandError(
-                f"all hosts are empty, but the cluster of context {self._context} has existed: mount their"
-                " disks, and restart them. If its data is lost, add --restore or --again",
+                f"all hosts are empty, but the cluster of context {self._context} existed before: mount"
+                " their disks, and restart them. If its data is lost, add --restore or --again",
                 EXIT_REFUSED,
             )
         found = [answer for answer in answers if not isinstance(answer, BaseException)]

@@ -81,7 +81,7 @@ def read(path: Path) -> dict[str, bytes]:
                 files[name] = content.read()
     except (tarfile.TarError, KeyError):
         raise CommandError(
-            f"{path} is not a file of `holdfast cluster prepare`, which has {', '.join(MODES)} of at most"
+            f"{path} is not a file from `holdfast cluster prepare`, which has {', '.join(MODES)} of at most"
             " 1 MiB each: copy it again"
         ) from None
     return files

@@ -20,7 +20,7 @@ from holdfast_cli.server import requirements
 from holdfast_cli.setup import host_file
 
 EXAMPLES = """
-# As root, on the host cache-1
+# Run this as root on the host cache-1
 $ /opt/holdfast/bin/holdfast node install cache-1.tar
 """
 
@@ -34,16 +34,17 @@ _CAUSE_LINES_MAX: Final = 10
 
 
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
-@click.option("--replace", is_flag=True, help="Replace the host's node.toml too, and accept another CA.")
+@click.option("--replace", is_flag=True, help="Also replace the host's node.toml, and accept a different CA.")
 @output_option
 def install(options: Options, file: Path, replace: bool) -> None:
-    """Installs a file of `holdfast cluster prepare` on this host, and starts the service.
+    """Installs a file from `holdfast cluster prepare` on this host, and starts the service.
 
-    It creates the user holdfast, the files in /etc/holdfast and the unit holdfast.service. An empty node then
-    joins its cluster, or waits for `holdfast cluster init`. If a node cannot start, the command fails.
+    The command creates the user holdfast, the files in /etc/holdfast and the systemd unit holdfast.service. A
+    node without data then joins its cluster, or waits for `holdfast cluster init`. If a node cannot start,
+    the command fails.
 
-    It is safe to run again: it keeps the data and your node.toml, and restarts no running node. That node
-    uses new certificates by itself.
+    It is safe to run again: it keeps the data and your node.toml, and does not restart a running node. A
+    running node picks up new certificates automatically.
     """
     requirements.check_for_production()
     files = host_file.read(file)
@@ -67,14 +68,14 @@ def install(options: Options, file: Path, replace: bool) -> None:
     changed += _write(UNIT, unit.replace(_PROGRAM, command).encode(), 0o644, "root")
     _run("systemctl", "daemon-reload")
     status = _start_service()
-    done = f"changed: {', '.join(changed)}" if changed else "no change: it was so before"
+    done = f"changed: {', '.join(changed)}" if changed else "no change: this was already the case"
     result = {"changed": bool(changed), "changes": changed, "status": status}
     print_result(options, result, f"the service is started; {done}")
     if status:
         remark(options, status)
     config = FOLDER / host_file.CONFIG
     if keeps_config and config.read_bytes() != files[host_file.CONFIG]:
-        remark(options, f"{config} differs from that in {file}, and is kept; --replace replaces it")
+        remark(options, f"{config} differs from the one in {file}, and is kept; --replace replaces it")
     elif replace and str(config) in changed:
         remark(options, "a node that was running uses the new node.toml after `systemctl restart holdfast`")
 
@@ -160,18 +161,18 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
     if old is not None and (old.advertise != new.advertise or old.cluster_id not in ("", new.cluster_id)):
         raise CommandError(
             f"{file} is for {new.advertise} in cluster {new.cluster_id!r}, but {path} is for {old.advertise}"
-            f" in {old.cluster_id!r}: take the file of this host, or add --replace"
+            f" in {old.cluster_id!r}: use the file for this host, or add --replace"
         )
     if owner is not None and owner.cluster_id != new.cluster_id:
         raise CommandError(
             f"{file} is for cluster {new.cluster_id!r}, but {new.data_dir} has data of {owner.cluster_id!r}:"
-            " take the file of that cluster, or move the directory away"
+            " use the file for that cluster, or move the directory away"
         )
     return old is not None
 
 
 def _check_authority(file: Path, bundle: bytes) -> None:
-    """A running node takes new certificates at once, and with those of another CA it loses its cluster."""
+    """A running node loads new certificates immediately, and loses its cluster if another CA issued them."""
     path = FOLDER / "ca.crt"
     old, new = (
         set(re.findall(rb"BEGINCERTIFICATE-----([^-]+)", b"".join(text.split())))

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from holdfast_cli.setup.host_file import Host
 
 EXAMPLES = """
-# Make certs/cache-1.tar and so on, and the context prod
+# Create certs/cache-1.tar and so on, and the context prod
 $ holdfast cluster prepare prod cache-1 cache-2 cache-3
 
-# With zones, and a name under which a load balancer reaches every host
+# Assign zones, and add the name of a load balancer to every certificate
 $ holdfast cluster prepare prod 10.0.0.1=a 10.0.0.2=b 10.0.0.3=c --also cache.example.com
 """
 
@@ -41,29 +41,36 @@ _HOST: Final = re.compile(rf"(?:\[([0-9a-fA-F:]+)\]|(\w[\w.-]{{0,199}}))(?::([0-
 
 @click.argument("name")
 @click.argument("hosts", nargs=-1, required=True)
-@click.option("--also", multiple=True, metavar="HOST", help="A further name in each new certificate.")
+@click.option(
+    "--also", multiple=True, metavar="HOST", help="An additional host name to put in each new certificate."
+)
 @click.option(
     "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
-    help="Folder of the CA, the certificates and the files. Default: ./certs.",
+    help="Folder for the CA, the certificates and the host files. Default: ./certs.",
 )  # fmt: skip
 @click.option(
     "--replace", is_flag=True,
-    help="The cluster has moved: accept a list that leaves out half of its present hosts, or more.",
+    help="Accept a host list that leaves out half or more of the current hosts, because the cluster has"
+    " moved.",
 )  # fmt: skip
 @output_option
 def prepare(
     options: Options, name: str, hosts: tuple[str, ...], also: tuple[str, ...], folder: Path, replace: bool
 ) -> None:
-    """Makes a file for each host of the cluster NAME, with its configuration and certificate.
+    """Creates an installation file for each host of the cluster NAME, with its configuration and certificate.
 
-    HOSTS are all hosts of the cluster, each as HOST[:PORT][=ZONE], by the names under which nodes and clients
-    reach them. It also makes a CA, the certificate of the user admin, and the context NAME. Certificates and
-    zones that exist are kept, so run it again to add a host, or after `holdfast certs renew`.
+    HOSTS lists all hosts of the cluster as HOST[:PORT][=ZONE], using the names at which nodes and clients
+    reach them. The command also creates a CA, a certificate for the user admin, and the context NAME. It
+    keeps existing certificates and zones, so you can run it again to add a host, or after `holdfast certs
+    renew`.
 
-    Each file has the key of its host. Copy it there, and run `holdfast node install`.
+    Each file contains its host's private key. Copy the file to that host, and run `holdfast node install`
+    there.
     """
     if not re.fullmatch(_NAME, name):
-        raise click.UsageError(f"{name!r}: the name of a cluster has 1 to 64 of A-Z a-z 0-9 . _ -")
+        raise click.UsageError(
+            f"{name!r}: a cluster name consists of 1 to 64 characters from A-Z a-z 0-9 . _ -"
+        )
     named = _parsed(hosts)
     left_out = _check_context(name, named, folder, has_moved=replace)
     zones = _earlier_zones(name, folder)
@@ -184,8 +191,8 @@ def _earlier_zones(name: str, folder: Path) -> dict[str, str]:
             found = tomllib.loads(host_file.read(file)[host_file.CONFIG].decode())
         if found.get("cluster_id", name) != name:
             raise CommandError(
-                f"{file} is of the cluster {found['cluster_id']}, whose certificates would be valid in {name}"
-                " too: give another folder with --dir"
+                f"{file} belongs to the cluster {found['cluster_id']}, whose certificates would be valid in"
+                f" {name} too: give another folder with --dir"
             )
         if re.fullmatch(_NAME, zone := str(found.get("zone", ""))):
             zones[str(found.get("advertise"))] = zone

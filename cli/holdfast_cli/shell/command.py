@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from holdfast_cli.shell.interpreter import Interpreter
 
 EXAMPLES = """
-# Type commands without `holdfast` before them; Tab completes, Ctrl-D leaves
+# Type commands without the leading `holdfast`; Tab completes, Ctrl-D exits
 $ holdfast shell
 
 # Start in a namespace of another cluster
 $ holdfast shell --endpoints 10.0.0.1:7400 -n sessions
 
-# Run the commands in a file, one a line; the exit code is that of the first one that failed
+# Run the commands in a file, one per line; the first one that fails sets the exit code
 $ holdfast shell < commands.txt
 """
 
@@ -36,20 +36,21 @@ def register(root: click.Group) -> None:
 @namespace_option
 @click.option(
     "--session", "session_file", type=click.Path(path_type=Path, dir_okay=False),
-    help="Keep a session in this file, for all commands of the shell.",
+    help="Keep a session token in this file, shared by all commands in the shell.",
 )  # fmt: skip
 @click.option("--stop-on-error", is_flag=True, help="End a script at the first command that fails.")
 @click.pass_context
 def shell(
     ctx: click.Context, options: Options, namespace: str, session_file: Path | None, stop_on_error: bool
 ) -> None:
-    """Runs commands at a prompt, over one connection.
+    """Runs commands interactively, over one connection.
 
-    `use NAMESPACE` changes the namespace, `help` lists the commands. Ctrl-C ends a command, not the shell.
-    Pasted lines run in turn, until one fails. If stdin is not a terminal, it is read as a script.
+    `use NAMESPACE` switches the namespace, and `help` lists the commands. Ctrl-C stops the current command,
+    not the shell. Pasted lines run one after another until one fails. If stdin is not a terminal, it is read
+    as a script.
 
-    The history of the prompt is kept in ~/.local/state/holdfast/history, which only you can read. A line
-    that starts with a space is left out.
+    The command history is kept in ~/.local/state/holdfast/history, which only you can read. Lines that start
+    with a space are not recorded.
     """
     from holdfast_cli.shell.interpreter import Interpreter  # late: it loads the client
 

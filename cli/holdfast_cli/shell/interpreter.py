@@ -29,13 +29,13 @@ ELSEWHERE: Final = {
     "completion": "it prints a script for bash, zsh or fish",
     "dev": "it runs until Ctrl-C",
     "serve": "it runs until Ctrl-C",
-    "shell": "this is one",
+    "shell": "you are already in it",
 }
 BUILT_IN: Final = {
-    "exit": "Leaves the shell, as Ctrl-D does.",
+    "exit": "Exits the shell, like Ctrl-D.",
     "quit": "The same.",
     "help": "Lists the commands. `help get` explains one.",
-    "use": "Changes the namespace of the following commands: `use sessions`.",
+    "use": "Switches the namespace for the following commands: `use sessions`.",
 }
 
 
@@ -169,7 +169,7 @@ class Interpreter:
                 path.append(word)
         options = {param.name: param for param in command.params if isinstance(param, click.Option)}
         values: dict[str, Any] = {}
-        if "namespace" in options and options["namespace"].callback is not None:  # not that of a filter
+        if "namespace" in options and options["namespace"].callback is not None:  # not a filter's
             values["namespace"] = self.namespace
         if "session_file" in options and self._session_file is not None:
             values["session_file"] = self._session_file

@@ -23,7 +23,9 @@ from holdfast_cli.shell.completion import ShellCompleter
 from holdfast_cli.shell.interpreter import Interpreter
 from holdfast_cli.shell.lines import lines_of
 
-WELCOME = "Commands as after `holdfast`; Tab completes, `help` lists them, Ctrl-D leaves."
+WELCOME = (
+    "Type commands without the leading `holdfast`. Tab completes, `help` lists the commands, Ctrl-D exits."
+)
 LINES_MAX: Final = 5000
 BYTES_MAX: Final = 4 * 1024 * 1024  # a larger file is cut when a shell starts
 

@@ -1,7 +1,7 @@
 """Plans faults from a seed: which fault begins when, and how long it lasts.
 
 `holdfast dev --chaos` and the chaos harness share it. Faults of one kind never overlap. With several kinds,
-up to `side_by_side` faults run concurrently, so that all combinations occur. Whoever executes the schedule
+up to `side_by_side` faults run concurrently, so that all combinations occur. The code that runs the schedule
 chooses the nodes.
 
 Source: Jepsen's nemesis packages (interval, final heal); etcd's robustness tests (one failpoint at a time,

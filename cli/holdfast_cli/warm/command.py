@@ -19,13 +19,13 @@ from holdfast_cli.parameters import MILLISECONDS, TTL_MS
 from holdfast_cli.warm import database, sources, warming
 
 EXAMPLES = """
-# Rows of a database as JSON, for Cached(prefix="device/", ttl=600)
+# Store database rows as JSON, for Cached(prefix="device/", ttl=600)
 $ holdfast warm --database postgresql://db/fleet --query "SELECT * FROM devices" --prefix device/ --ttl 10m
 
-# A file; after an interruption the same command continues
+# Load a file; after an interruption, the same command resumes
 $ holdfast warm --file settings.csv --ttl 1h --state warm.state
 
-# The keys at device/ of another cluster, with the time they have left
+# Copy the keys under device/ from another cluster, with their remaining TTLs
 $ holdfast warm --cluster 10.0.0.1:7400 --prefix device/ --rate 5000
 """
 
@@ -35,27 +35,41 @@ def register(root: click.Group) -> None:
     verb(root, "warm", EXAMPLES)(warm)
 
 
-@click.option("--database", "url", metavar="URL", help="Read from this database, named as for SQLAlchemy.")
-@click.option("--query", metavar="SELECT", help="With --database. It runs once. Its first column is the key.")
+@click.option("--database", "url", metavar="URL", help="Read from the database at this SQLAlchemy URL.")
+@click.option(
+    "--query",
+    metavar="SELECT",
+    help="The query for --database. It runs once, and its first column is the key.",
+)
 @click.option(
     "--serializer",
     type=click.Choice(["json", "text"]),
-    help="Store a text column `value` as a JSON string, or as it is.",
+    help="Whether to store a text column named `value` as a JSON string or unchanged.",
 )
 @click.option(
     "--file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
-    help="Read a file (-: stdin) as `load` does.",
+    help="Read from a file (- reads stdin), in the formats that `load` accepts.",
 )  # fmt: skip
 @file_options
 @click.option("--cluster", metavar="NAME", help="Read from the cluster of this context, or at HOST:PORT.")
-@click.option("--from-namespace", metavar="NAME", help="With --cluster. Default: the one that is written.")
 @click.option(
-    "--prefix", default="", help="Text to put before each key. With --cluster: read only these keys."
+    "--from-namespace",
+    metavar="NAME",
+    help="With --cluster: the namespace to read. Default: the same as the target namespace.",
 )
-@click.option("--ttl", "ttl_ms", type=TTL_MS, help="Time to live of keys that bring none; it varies by 10 %.")
-@click.option("--stale-for", "stale_ms", type=MILLISECONDS, help="Added to --ttl, as `Cached` does.")
-@click.option("--rate", type=click.IntRange(1, 10**7), default=1000, show_default=True, help="Rows a second.")
-@click.option("--state", type=StateFile(), help="Keep the progress in this file, and continue from it.")
+@click.option(
+    "--prefix",
+    default="",
+    help="Prefix to add to each key. With --cluster: read only the keys with this prefix.",
+)
+@click.option("--ttl", "ttl_ms", type=TTL_MS, help="TTL for keys that do not have one, with 10 % jitter.")
+@click.option(
+    "--stale-for", "stale_ms", type=MILLISECONDS, help="Extra time to add to --ttl, as `Cached` does."
+)
+@click.option(
+    "--rate", type=click.IntRange(1, 10**7), default=1000, show_default=True, help="Maximum rows per second."
+)
+@click.option("--state", type=StateFile(), help="Save the progress in this file, and resume from it.")
 @cluster_options
 @namespace_option
 def warm(
@@ -63,13 +77,17 @@ def warm(
     cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,
     rate: int, state: Path | None, namespace: str, **how: Any,
 ) -> None:  # fmt: skip
-    """Adds missing keys from a database, a file or a cluster.
+    """Warms the cache from a database, a file or a cluster.
 
-    A key that exists is never changed, so the first row of a key wins. A row of --query is stored as `Cached`
-    stores a dict of its columns. If its only other column is called value, that is stored. A row that changes
-    between its read and its write can stay outdated until it expires.
+    Only missing keys are added. An existing key is never changed, so if several rows have the same key, the
+    first one wins.
 
-    Bad rows are reported, and the others are stored. Exit code 1: there were bad rows, or no rows.
+    A row from --query is stored in the same way as `Cached` stores a dict of its columns. If the only column
+    besides the key is called value, only that value is stored. If a database row changes after it was read
+    but before it is written, the key can stay stale until it expires.
+
+    Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
+    all.
     """
     if [url, file, cluster].count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")
@@ -106,7 +124,7 @@ def warm(
                 note(evictions.text_of(evicted))
 
     try:
-        run(fill(), writes=True, next_step="when that is solved, run the same command again")
+        run(fill(), writes=True, next_step="once that is fixed, run the same command again")
     finally:
         work.save()
         note(work.summary())

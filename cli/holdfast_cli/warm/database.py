@@ -33,8 +33,8 @@ async def pages(url: str, query: str, prefix: bytes, size: int, at: Any, seriali
     """The position has the last key. Raises CommandError."""
     engine = drivers.engine_of(url)
     after = bytes.fromhex(at["after"]) if isinstance(at, dict) else None
-    if at is not None and after is None:  # a key in the database's order, which need not be that of bytes
-        note("the state is of an earlier version: beginning again, which changes no key that exists")
+    if at is not None and after is None:  # a key in the database's order, which need not be byte order
+        note("the state file is from an earlier version: starting over, which does not change existing keys")
     spool = _Spool(prefix, serializer)
     fill = partial(drivers.execute, engine, query, spool.fill, keeps_json_text=serializer == "text")
     filling = asyncio.ensure_future(in_new_thread(fill))

@@ -77,8 +77,8 @@ def engine_of(url: str) -> Any:
         raise CommandError(f"--database needs {needs}: {problem}") from None
     except Exception:  # noqa: BLE001 - its message may show the password
         raise CommandError(
-            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or SQLAlchemy does"
-            " not know its driver or an option in it"
+            "--database is not a URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or SQLAlchemy"
+            " does not know its driver or an option in it"
         ) from None
 
 
@@ -110,7 +110,7 @@ def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_js
         raise
     except Exception as problem:  # noqa: BLE001 - drivers raise more than the errors of the DB-API
         cause = str(getattr(problem, "orig", None) or problem).partition("\n")[0] or type(problem).__name__
-        raise CommandError(f"the database says: {cause}") from None
+        raise CommandError(f"the database reports: {cause}") from None
 
 
 def _started(connection: Any, query: str) -> Any:

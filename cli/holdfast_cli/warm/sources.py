@@ -60,7 +60,7 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
 async def of_cluster(
     own: Options, name: str, namespace: str, prefix: bytes, size: int, at: str | None
 ) -> Pages:
-    """The position is that of the scan. The credentials of the target are never sent to the source."""
+    """The position is the scan's position. The target's credentials are never sent to the source."""
     async with open_client(Options.of_cluster(name), namespace) as client:
         while at != "":
             page = await client.scan_page(

@@ -44,7 +44,7 @@ class Warming:
             try:
                 self.position = json.loads(saved)[self._job]
             except (ValueError, LookupError, TypeError):
-                message = f"{state} is not of this source and target, or the file has changed: remove it"
+                message = f"{state} belongs to another source or target, or the file has changed: remove it"
                 raise CommandError(message) from None
         self._continues = self.position is not None
 

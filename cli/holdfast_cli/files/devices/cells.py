@@ -61,7 +61,7 @@ def text_of(cell: str) -> str:
     """The text in a cell. Raises RowError for what a spreadsheet has put in its place."""
     cell = cell.strip(BLANKS)
     if _ERROR.fullmatch(cell):
-        raise RowError(f"{cell} is an error of the spreadsheet")
+        raise RowError(f"{cell} is a spreadsheet error")
     if ROUNDED.match(cell) and int(cell[-2:]) >= _ROUNDED_FROM:
         raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")
     if _FORMULA.match(cell):
@@ -96,7 +96,7 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
     if kind == "auto" and (not signs or _CODE.fullmatch(digits)):
         return text
     if not signs or len(digits) > _DIGITS_MAX:
-        raise RowError(f"{shown(cell)} is no number")
+        raise RowError(f"{shown(cell)} is not a number")
     plain = {_plain(digits, sign) for sign in signs}
     if has_commas and not decimal and "," not in digits:
         plain = {_plain(digits, signs[0])}

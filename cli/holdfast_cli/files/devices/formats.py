@@ -279,8 +279,9 @@ def _unknown(value: Json) -> RowError:
     if said := value.get("message") or value.get("Message"):
         return RowError("this is an error message, not a device", shown(said))
     return RowError(
-        f"an object with the fields {shown([*value])} is no device",
-        "an AWS shadow has state, an Azure twin deviceId, a Ditto thing thingId, and ours device and desired",
+        f"an object with the fields {shown([*value])} is not a device",
+        "an AWS shadow has state, an Azure twin deviceId, a Ditto thing thingId, and a Holdfast device has"
+        " device and desired",
     )
 
 
@@ -290,7 +291,7 @@ def _name_of_shadow(value: Json) -> Any:
     if str(value.get("topic")).startswith("$aws/things/"):
         if not (topic := _TOPIC.fullmatch(value["topic"])):
             raise RowError(
-                f"a message of {shown(value['topic'])} has no whole shadow", "take update/documents"
+                f"a message of {shown(value['topic'])} has no whole shadow", "use update/documents"
             )
         name, shadow = topic[1], topic[2]
     if shadow and type(name) is not str:
@@ -303,7 +304,7 @@ def _shadow(name: Any, shadow: Json, labels: Json | None, *, is_message: bool = 
     if state is not shadow and (others := state.keys() - {*_SECTIONS, "delta"}):
         raise RowError(
             f"state has {shown(sorted(others))} in place of desired and reported",
-            "a message of update/delta is no whole shadow",
+            "a message from update/delta is not a whole shadow",
         )
     desired, reported = object_at(state, "desired"), object_at(state, "reported")
     metadata = object_at(shadow, "metadata")

@@ -80,8 +80,8 @@ class Sources:
                 yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
         if self._formats.lacks_last_page:
             yield Mistake(
-                "each page of the search names a further one, so the export is cut off: add the other pages."
-                " To import only these, take their arrays with jq '.things // .items'"
+                "every page of the search points to a next page, so the export is cut off: add the other"
+                " pages. To import only these, take their arrays with jq '.things // .items'"
             )
         if self._has_read_all:
             yield from self._unused_options()
@@ -110,7 +110,7 @@ class Sources:
             elif path.is_file() or not path.exists():  # a broken link is a mistake, which opening reports
                 yield str(path), is_nested
             else:
-                self._remark("left out: links to folders, and what is no regular file")
+                self._remark("left out: links to folders, and anything that is not a regular file")
 
     def _read(self, file: BinaryIO, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
         lines = TextLines(file, encoding=self._encoding, packing_max=_PACKING_MAX)

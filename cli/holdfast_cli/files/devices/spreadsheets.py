@@ -136,7 +136,7 @@ class Spreadsheet:
                     f"column {shown(column.title)}", f"{problem}{_advice(column, problem)}"
                 ) from None
         if len(row) == 1 < len(columns):
-            raise RowError(f"{shown(row[0])} is no row", "it has no separator")
+            raise RowError(f"{shown(row[0])} is not a row", "it has no separator")
         if not entry.name:
             raise RowError(
                 "the row names no device",
@@ -153,7 +153,7 @@ class Spreadsheet:
         elif column.role == "version":
             if not re.fullmatch("[0-9]{1,20}", cell):
                 raise RowError(
-                    f"{shown(cell)} is no version of a document",
+                    f"{shown(cell)} is not a document version",
                     f"for firmware, use {option(column.title, 'reported/version:text')}",
                 )
             entry.version = int(cell)

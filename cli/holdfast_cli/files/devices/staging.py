@@ -71,7 +71,7 @@ class Staging:
         ).fetchone()
         if not (version and first_version):
             raise RowError(f"device {shown(entry.name)} is given twice", f"first in {first_place}")
-        self._remark("left out: messages about a device other than that with the highest version")
+        self._remark("left out: all messages about a device except the one with the highest version")
         if version > first_version:
             self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
 

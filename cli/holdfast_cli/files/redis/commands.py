@@ -1,6 +1,6 @@
 """Reads dumps that consist of commands: in the protocol of Redis (RESP), or as text.
 
-The commands are replayed in memory before any key is given, because those of one key need not be adjacent:
+The commands are replayed in memory before any key is given, because one key's commands need not be adjacent:
 redis-dump-go writes with several workers. A command that is not known refuses the file, as it might change
 any key.
 """
@@ -51,7 +51,7 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
     while block := content.read(1 << 20):
         data += block
         if len(data) > BYTES_MAX:
-            raise FileError(f"commands of Redis may have at most {BYTES_MAX >> 30} GiB: {ADVICE}")
+            raise FileError(f"a file of Redis commands may have at most {BYTES_MAX >> 30} GiB: {ADVICE}")
     is_resp = RESP_BEGINS.match(data)
     keys = _Replay().run((_of_resp if is_resp else _of_text)(bytes(data)))
     return (key._replace(value=collection(key.kind, key.value), is_of_text=not is_resp) for key in keys)
@@ -74,7 +74,7 @@ def _of_resp(data: bytes) -> Iterator[Command]:
         yield line, words
         line += data.count(b"\n", start, at)
     if not head or head[1]:
-        raise FileError(f"line {line}: this command of Redis is cut off or damaged")
+        raise FileError(f"line {line}: this Redis command is cut off or damaged")
 
 
 def _of_text(data: bytes) -> Iterator[Command]:
@@ -91,7 +91,7 @@ def _of_text(data: bytes) -> Iterator[Command]:
                 words.append(bare)
             at = word.end()
         if not (end := _LINE_END.match(data, at)):
-            raise FileError(f"line {line}: the quotes of this command of Redis do not match: {ADVICE}")
+            raise FileError(f"line {line}: the quotes of this Redis command do not match: {ADVICE}")
         if words:
             yield line, words
         at = end.end()
@@ -117,7 +117,7 @@ class _Replay:
             except (ValueError, LookupError):
                 shown = b" ".join(words[:4])[:80]
                 raise FileError(
-                    f"line {self._line}: {shown!r} is no command of a dump of Redis: {ADVICE}"
+                    f"line {self._line}: {shown!r} is not a command that belongs in a Redis dump: {ADVICE}"
                 ) from None
         return self._keys.values()
 

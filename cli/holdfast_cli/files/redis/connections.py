@@ -25,7 +25,7 @@ Command = tuple[str | bytes | int, ...]
 
 
 class Connection:
-    """Sends commands that only read, so that each can be repeated. All methods raise FileError.
+    """Sends commands that only read, so that each can be retried. All methods raise FileError.
 
     Attributes:
         info: the fields of INFO at the last check.
@@ -92,8 +92,8 @@ class Connection:
                 raise self._still_loading() from None
             except self._errors.AuthenticationError:
                 raise FileError(
-                    f"{self.address} wants a password, or has refused this one: set {PASSWORD_VARIABLES[0]},"
-                    " and name a user as in redis://USER@HOST"
+                    f"{self.address} requires a password, or has refused this one: set"
+                    f" {PASSWORD_VARIABLES[0]}, and name a user as in redis://USER@HOST"
                 ) from None
             except self._errors.ResponseError as problem:  # of AUTH or SELECT
                 self.sure(problem)
@@ -144,7 +144,7 @@ class Connection:
         if self.address.tls is not None:
             advice = "check the address, and that it has TLS; name a private CA with ?ssl_ca_certs=FILE"
         if re.search("self.signed certificate", cause):
-            advice += ". If the provider publishes none, ?ssl_cert_reqs=none trusts whoever answers"
+            advice += ". If the provider publishes none, ?ssl_cert_reqs=none trusts any server that answers"
         return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
 
     def _without_secrets(self, problem: Exception) -> str:

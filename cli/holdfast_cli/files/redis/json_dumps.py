@@ -81,7 +81,7 @@ def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Found]:
             yield item._replace(problem=f"{item.problem}; the rest of the file is not read")
             return
         if item is None or not isinstance(item[1], dict):
-            yield bad_row(name[0], RowError("this is no key of Redis; the rest of the file is not read"))
+            yield bad_row(name[0], RowError("this is not a Redis key; the rest of the file is not read"))
             return
         yield name[0], {**item[1], "key": name[1]}
 
@@ -108,7 +108,7 @@ def _key(found: json_rows.Found) -> RedisKey | BadRow:
     except RowError as problem:
         return bad_row(line, problem)
     except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
-        return bad_row(line, RowError("this is no key of Redis with type, value and time", str(fields)[:80]))
+        return bad_row(line, RowError("this is not a Redis key with type, value and time", str(fields)[:80]))
 
 
 def _bytes(text: Any) -> bytes:
@@ -117,7 +117,7 @@ def _bytes(text: Any) -> bytes:
 
 
 def _string(value: Any, fields: dict[str, Any]) -> bytes:
-    """With --base64, redis-dump for Ruby writes lines of base64, and as `size` that of what they mean."""
+    """With --base64, redis-dump for Ruby writes lines of base64, and `size` is their decoded size."""
     data = _bytes(json_text(value) if isinstance(value, dict | list | bool) else value)
     if data.endswith(b"\n") and "db" in fields and int(fields.get("size", len(value))) < len(value):
         with suppress(ValueError):

@@ -58,7 +58,7 @@ def ttl_now_ms(row: Row) -> int:
 
 
 def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> Iterator[Row | BadRow]:
-    """The rows of one database. db None: that of the first key, and keys of others are bad rows."""
+    """The rows of one database. db None: the first key's database; keys in others are bad rows."""
     first = db
     for key in keys:
         if isinstance(key, BadRow):
@@ -80,8 +80,8 @@ def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> I
 def _row(key: RedisKey, db: int, left_ms: int | None) -> Row:
     if key.db != db:
         raise RowError(
-            f"it is in database {key.db} of Redis, not in {db}",
-            "load each database into a namespace of its own, with --redis-db",
+            f"it is in Redis database {key.db}, not in {db}",
+            "load each database into its own namespace, with --redis-db",
         )
     value = _value(key)
     check_sizes(key.name, value)

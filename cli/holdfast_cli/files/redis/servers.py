@@ -19,7 +19,7 @@ from holdfast_cli.files.rows import Remark
 PAGE_KEYS: Final = 1000
 GONE: Final = "the key was deleted or expired while Redis was read, and is left out"
 _SLOTS: Final = 16384
-_MOVING: Final = "the Redis Cluster moves slots or has changed a primary: load when it has settled"
+_MOVING: Final = "the Redis Cluster is moving slots or has changed a primary: load when it has settled"
 
 
 class Server:

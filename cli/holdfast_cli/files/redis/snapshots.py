@@ -27,7 +27,7 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
     try:
         from rdb import RdbDecoder  # an extra
     except ImportError:
-        raise FileError("a snapshot of Redis needs the extra `redis`: pip install rdb-py") from None
+        raise FileError("a Redis snapshot needs the extra `redis`: pip install rdb-py") from None
     try:
         with tempfile.TemporaryDirectory(prefix="holdfast-", ignore_cleanup_errors=True) as folder:
             path = Path(folder, "dump.rdb")
@@ -59,7 +59,7 @@ def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, in
                 return missing
     except ValueError as problem:
         raise FileError(
-            f"the snapshot of Redis is cut off, damaged or too new ({problem}): {FROM_SERVER}"
+            f"the Redis snapshot is cut off, damaged or too new ({problem}): {FROM_SERVER}"
         ) from None
     raise FileError(f"something follows the snapshot, as in an append-only file or joined files: {ADVICE}")
 

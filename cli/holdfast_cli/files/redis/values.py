@@ -173,5 +173,5 @@ def _lasting_fields(
     times = {name: ms for name, ms in zip(fields, reply, strict=False) if ms != _NO_KEY}
     ends = {min((ms for ms in (own, left_ms) if ms >= 0), default=-1) for own in times.values()}
     if len(ends) > 1:
-        return RowError(FIELDS_EXPIRE, "a key of Holdfast has one time to live"), left_ms
+        return RowError(FIELDS_EXPIRE, "a Holdfast key has only one time to live"), left_ms
     return {name: fields[name] for name in times}, ends.pop() if ends else _NO_KEY

@@ -42,19 +42,19 @@ if TYPE_CHECKING:
     from holdfast_cli.tools.bench.workers import Workers
 
 EXAMPLES = """
-# Half puts and half gets, 64 callers, ten seconds
+# Run half puts and half gets with 64 callers for ten seconds
 $ holdfast bench
 
-# Mostly reads, which any caught-up replica may answer, by 256 callers
+# Run mostly reads, which any caught-up replica may answer, with 256 callers
 $ holdfast bench --put 5 --get 95 --level session --callers 256 --seconds 30s
 
-# Latencies at a fixed rate of 2000 operations per second
+# Measure latency at a fixed rate of 2000 operations per second
 $ holdfast bench --rate 2000 --seconds 1m
 
-# Reads of 4 KiB values with some popular keys, from four processes
+# Read 4 KiB values with some hot keys, from four processes
 $ holdfast bench --get 100 --zipf 0.99 --keys 1000000 --value-bytes 4KiB --processes 4
 
-# Load on all shards: use a hashed namespace, or one prefix per shard
+# To load all shards, use a hashed namespace or one prefix per shard
 $ holdfast bench -n devices
 $ holdfast bench --key-prefix b-bench- --key-prefix m-bench- --key-prefix z-bench-
 
@@ -87,21 +87,22 @@ class Measured(NamedTuple):
 def bench(ctx: click.Context, options: Options, /, **values: Any) -> None:
     """Measures the throughput and latency of the cluster.
 
-    The bench writes its keys, warms up, measures, and deletes its keys. Progress goes to stderr, the summary
-    to stdout. Ctrl-C ends it early and still prints the summary.
+    The benchmark writes its keys, warms up, measures, and then deletes its keys. Progress goes to stderr and
+    the summary to stdout. Ctrl-C ends it early and still prints the summary.
 
-    Without --rate, each caller starts its next operation as soon as the last one is answered. With --rate,
-    operations are due at equal intervals, and latency counts from the due time. If the cluster stops for a
-    second, the latency of every operation in that second shows it. Operations that never started are counted.
+    Without --rate, each caller starts its next operation as soon as the previous one is answered. With
+    --rate, operations are scheduled at equal intervals and latency is measured from the scheduled time, so if
+    the cluster stalls for a second, every operation due in that second shows the delay. Operations that never
+    started are counted too.
 
-    Failed operations are counted by reason and do not end the bench. Latencies only include answered
-    operations.
+    Failed operations are counted by reason and do not stop the benchmark. Latencies include only the
+    operations that were answered.
 
-    All keys are in one shard, unless the namespace is hashed or --key-prefix is repeated.
+    All keys are in one shard, unless the namespace is hashed or you give --key-prefix more than once.
 
-    Exit code: 1 if more than --errors-max percent of the operations failed or never started, or if the keys
-    could not be deleted; 3 if no node answers or if there already are keys with the prefix (nothing is
-    written).
+    The exit code is 1 if more than --errors-max percent of the operations failed or never started, or if the
+    keys could not be deleted. It is 3, and nothing is written, if no node answers or if keys with the prefix
+    already exist.
     """
     plan = plan_of(options, values)
     processes = values["processes"]

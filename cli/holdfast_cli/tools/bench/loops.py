@@ -25,7 +25,7 @@ Operate = Callable[[float, bool], Awaitable[None]]
 
 
 class Loops:
-    """Runs callers once. The arguments are those of `plan.Plan`, and `phase` is that of `Pace`."""
+    """Runs callers once. The arguments are as in `plan.Plan`, and `phase` is as in `Pace`."""
 
     def __init__(
         self,

@@ -37,13 +37,15 @@ _OPTIONS = (
     ),
     click.option(
         "--callers", type=click.IntRange(min=1),
-        help="Maximum number of operations in flight, over all processes. Default: 64, or 1024 with --rate.",
+        help="Maximum number of operations in flight, across all processes. Default: 64, or 1024 with"
+        " --rate.",
     ),
     click.option(
         "--rate", type=click.FloatRange(min=0, min_open=True),
         help="Operations per second, at equal intervals. Default: as many as the callers can make.",
     ),
-    click.option("--seconds", type=SECONDS, help="How long to measure. Default: 10s, or until --count."),
+    click.option("--seconds", type=SECONDS,
+        help="How long to measure. Default: 10s, or until --count is reached."),
     click.option("--count", type=click.IntRange(min=1), help="Stop after this many operations."),
     click.option(
         "--warmup", "warmup_s", type=SECONDS, default=1.0,
@@ -56,32 +58,34 @@ _OPTIONS = (
     ),
     click.option(
         "--zipf", type=click.FloatRange(0, 10), default=0.0,
-        help="Use some keys more often than others: exponent of a Zipf distribution, such as 0.99."
-        " Default: 0, all keys equally often.",
+        help="Make some keys hotter than others, by a Zipf distribution with this exponent, such as 0.99."
+        " Default: 0, which uses all keys equally.",
     ),
     click.option(
         "--value-bytes", type=BYTES, default=256, show_default=True, help="Size of a value, such as 4KiB."
     ),
-    click.option("--ttl", "ttl_ms", type=TTL_MS, help="Time to live of the keys, such as 30s."),
+    click.option("--ttl", "ttl_ms", type=TTL_MS, help="TTL of the keys, such as 30s."),
     click.option(
         "--key-prefix", "prefixes", multiple=True, default=("bench-",), show_default=True,
         help="Prefix of all keys. If repeated, the keys are divided among the prefixes.",
     ),
     click.option("--keep", is_flag=True, help="Do not delete the keys at the end."),
     click.option(
-        "--reuse", is_flag=True, help="Use the keys that an earlier bench left with --keep, and keep them."
+        "--reuse", is_flag=True, help="Reuse the keys that an earlier run left with --keep, and keep them."
     ),
-    click.option("--no-fill", is_flag=True, help="Do not write the keys first. Gets may find no key."),
+    click.option("--no-fill", is_flag=True, help="Do not write the keys first, so gets may miss."),
     click.option(
         "--processes", type=click.IntRange(1, PROCESSES_MAX), default=1, show_default=True,
-        help="Number of processes that make the load. Each can use one CPU core.",
+        help="Number of processes that generate the load. Each can use one CPU core.",
     ),
     click.option(
-        "--seed", type=int, default=1, show_default=True, help="The same seed gives the same operations."
+        "--seed", type=int, default=1, show_default=True,
+        help="Random seed. The same seed gives the same operations."
     ),
     click.option(
         "--errors-max", "errors_percent_max", type=click.FloatRange(0, 100), default=1.0, show_default=True,
-        metavar="PERCENT", help="Exit code 1 if more operations than this failed or never started.",
+        metavar="PERCENT",
+        help="Exit with code 1 if more than this percentage of the operations failed or never started.",
     ),
     namespace_option,
 )  # fmt: skip

@@ -130,7 +130,7 @@ def tables(counts: Counts) -> Iterator[Table]:
 
 
 def remarks(plan: Plan, counts: Counts) -> Iterator[str]:
-    """Warnings about the figures."""
+    """Warnings about the statistics."""
     reads = sum(counts.served.values())
     if counts.found < reads:
         yield f"{reads - counts.found:,} of {reads:,} reads found no key"
@@ -143,7 +143,7 @@ def remarks(plan: Plan, counts: Counts) -> Iterator[str]:
 
 
 def second_text(number: int, counts: Counts) -> str:
-    """The figures of one second on one line."""
+    """The statistics of one second on one line."""
     latencies = counts.all_latencies()
     rate = latencies.count / counts.seconds if counts.seconds else 0
     parts = [

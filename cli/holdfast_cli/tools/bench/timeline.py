@@ -13,7 +13,7 @@ class Timeline:
     """The counts of a bench over time.
 
     Attributes:
-        whole: the sum of everything reported so far. Its duration is that of the process that ran longest.
+        whole: the sum of everything reported so far. Its duration comes from the process that ran longest.
         seconds: the complete seconds, in order.
     """
 

@@ -89,7 +89,9 @@ class Chaos:
                 "chaos: the command ended before the first fault, so nothing was tested against one."
                 " Let it run for half a minute"
             )
-        heading = f"chaos: {count_text(len(self.faults), 'fault')}; --seed {self.seed} plans the same again"
+        heading = (
+            f"chaos: {count_text(len(self.faults), 'fault')}; --seed {self.seed} plans the same faults again"
+        )
         return "\n  ".join([heading, *map(str, self.faults)])
 
     async def _inject(

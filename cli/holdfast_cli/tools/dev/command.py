@@ -27,25 +27,25 @@ FOLDER = Path(".holdfast")
 CHAOS_NODES_MIN = 3
 
 EXAMPLES = """
-# Three nodes, one shard, data in ./.holdfast; Ctrl-C stops them
+# Start three nodes with one shard and data in ./.holdfast; Ctrl-C stops them
 $ holdfast dev
 
 # Run your tests against a throwaway cluster
 $ holdfast dev -- go test -count=1 ./...
 
-# The same while nodes are killed and paused, and shards are split
+# Run your tests while nodes are killed and paused, and shards are split
 $ holdfast dev --chaos -- pytest
 
-# Six shards, other ports, another data directory
+# Use six shards, other ports and another data directory
 $ holdfast dev --shards 6 --data ./six --base-port 8400
 
-# With TLS and rights; prints the administrator's token once
+# Turn on TLS and access control; this prints the administrator's token once
 $ holdfast dev --secure --data ./secure
 
-# With 5000 simulated devices; open the address that it prints
+# Add 5000 simulated devices, then open the address that it prints
 $ holdfast dev --fleet 5000
 
-# They speak MQTT, through Mosquitto and the bridge
+# Let the simulated devices connect over MQTT, through Mosquitto and the bridge
 $ holdfast dev --fleet --mqtt
 
 # Choose the keys at which the shards start
@@ -61,7 +61,7 @@ def register(root: click.Group) -> None:
 @click.option("--nodes", type=click.IntRange(1, dev_layout.NODES_MAX), help="Number of nodes. Default: 3.")
 @click.option(
     "--shards", type=click.IntRange(1, dev_layout.SHARDS_MAX),
-    help="Number of shards. Keys that start with digits and small letters are spread evenly over them."
+    help="Number of shards. Keys that start with digits and lowercase letters are spread evenly over them."
     " Default: 1.",
 )  # fmt: skip
 @click.option(
@@ -69,20 +69,22 @@ def register(root: click.Group) -> None:
 )
 @click.option(
     "--base-port", type=click.IntRange(1, 55_000),
-    help="Node i (from 0) listens on this port + i for clients, + 100 + i for HTTP and + 10000 + i for"
-    " the other nodes. Default: 7400, or free ports with COMMAND.",
+    help="Node i (counting from 0) listens on this port + i for clients, + 100 + i for HTTP and + 10000 + i"
+    " for the other nodes. Default: 7400, or free ports with COMMAND.",
 )  # fmt: skip
 @click.option(
     "--all-interfaces", is_flag=True,
-    help="Accept clients on all interfaces instead of only 127.0.0.1, as a container must. Without --secure,"
-    " anyone who reaches the machine can read and change everything.",
+    help="Accept clients on all interfaces instead of only 127.0.0.1, which is necessary in a container."
+    " Without --secure, anyone who can reach the machine can read and change everything.",
 )  # fmt: skip
 @click.option(
     "--data", "folder", type=click.Path(path_type=Path, file_okay=False),
     help=f"Directory for data, configuration and logs. A later start reuses them. Default: {FOLDER}, or a"
     " temporary one with COMMAND.",
 )  # fmt: skip
-@click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
+@click.option(
+    "--secure", is_flag=True, help="Use TLS and turn access control on. Later starts keep this setting."
+)
 @click.option(
     "--fleet", "devices", type=click.IntRange(1, simulate.DEVICES_MAX), metavar="[N]",
     is_flag=False, flag_value=FLEET_DEVICES,
@@ -94,9 +96,12 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @click.option(
     "--chaos", "has_chaos", is_flag=True,
-    help="Kill and pause nodes, and split and merge shards, one at a time. Prints what it did and when.",
+    help="Kill and pause nodes, and split and merge shards, one fault at a time. Prints what it did and"
+    " when.",
 )  # fmt: skip
-@click.option("--seed", type=click.IntRange(0, 2**32), help="Plans the faults of --chaos. Default: random.")
+@click.option(
+    "--seed", type=click.IntRange(0, 2**32), help="Random seed for the faults of --chaos. Default: random."
+)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @output_option
 def dev(
@@ -116,15 +121,16 @@ def dev(
 ) -> None:
     """Runs a local cluster, until Ctrl-C or for one command.
 
-    It prints the address of the console. The same port serves JSON over HTTP. The number of nodes and the
-    shards are fixed at the first start. A node that dies is restarted. A worker starts when a job exists.
+    It prints the address of the console, and the same port serves JSON over HTTP. The number of nodes and the
+    initial shards are fixed at the first start. A node that dies is restarted, and a worker is started as
+    soon as there is a job.
 
     With COMMAND, it starts a throwaway cluster on free ports, runs the command with HOLDFAST_ENDPOINTS set,
     removes the cluster, and exits with the command's status.
     """
     requirements.check()
     if seed is not None and not has_chaos:
-        raise click.UsageError("--seed plans the faults of --chaos: give that too")
+        raise click.UsageError("--seed only applies to --chaos: add --chaos")
     if not command and "--" in click.get_current_context().meta.get(WORDS, ()):
         raise click.UsageError("there is no command after --")
     program = dev_program.Program(command) if command else None
@@ -177,12 +183,16 @@ def _check(shape: Shape, devices: int | None, *, has_broker: bool, has_chaos: bo
         )
     if devices and shape.secure:
         raise click.UsageError(
-            "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
+            "with access control on, leave out --fleet and run `holdfast simulate-devices` with the token"
         )
     if has_broker and shape.secure:
-        raise click.UsageError("the broker of --mqtt lets everybody in, so it does not go with --secure")
+        raise click.UsageError(
+            "the broker of --mqtt accepts any client, so it cannot be combined with --secure"
+        )
     if has_broker and (devices or 0) > simulate.MQTT_DEVICES_MAX:
-        raise click.UsageError(f"with --mqtt, --fleet may be {simulate.MQTT_DEVICES_MAX}, not {devices}")
+        raise click.UsageError(
+            f"with --mqtt, --fleet may be at most {simulate.MQTT_DEVICES_MAX}, not {devices}"
+        )
     if has_chaos and len(shape.node_ids()) < CHAOS_NODES_MIN:
         raise click.UsageError(
             f"--chaos needs at least {CHAOS_NODES_MIN} nodes, not {len(shape.node_ids())}: a majority must"

@@ -51,7 +51,7 @@ class Shape(NamedTuple):
     splits: tuple[bytes, ...]
     base_port: int
     made: bool
-    secure: bool = False  # with TLS and rights
+    secure: bool = False  # with TLS and access control
     removed: frozenset[int] = frozenset()  # nodes that have left the cluster: see REMOVED_FILE
     listen: str = HOST  # of the nodes' gRPC ports, for this start only
     later_base_port: int = 0  # if `base_port` is for this start only
@@ -224,7 +224,7 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
         certs = certs_home(data.parents[1])
         lines += ["[tls]", *(f"{key} = {_quoted(str(certs / name))}" for key, name in files.items())]
         lines += ["require_client_cert = false", ""]
-    for other in range(1, shape.nodes + 1):  # a node refuses another list than that of its first start
+    for other in range(1, shape.nodes + 1):  # a node refuses a list that differs from its first start
         lines += [
             "[[nodes]]",
             f"id = {other}",

@@ -36,7 +36,7 @@ class Program:
     def __init__(self, words: Sequence[str]) -> None:
         """Raises CommandError if there is no such program."""
         if shutil.which(words[0], os.F_OK) is None:
-            advice = "check its name and PATH. For a line of shell, write -- sh -c 'LINE'"
+            advice = "check its name and PATH. For a shell command line, write -- sh -c 'LINE'"
             raise CommandError(f"there is no program {words[0]!r} to run: {advice}", NOT_FOUND)
         self.status: int | None = None
         self.died_of_ctrl_c = False
@@ -107,7 +107,7 @@ class Program:
 
     def _follow_stop(self, number: int) -> None:
         """Gives the terminal to a command that asks for it. If it cannot, or after Ctrl-Z, stops too."""
-        if number == signal.SIGSTOP:  # whoever has sent that will also continue it
+        if number == signal.SIGSTOP:  # the sender of that signal will also continue it
             return
         if number == signal.SIGTSTP or not _move_terminal(os.getpgrp(), self._group):
             _move_terminal(self._group, os.getpgrp())

@@ -1,4 +1,4 @@
-"""`holdfast dev --secure`: makes the certificates, turns rights on, and gives the worker a token."""
+"""`holdfast dev --secure`: makes the certificates, turns access control on, and gives the worker a token."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def make_certificates(folder: Path) -> None:
 
 
 async def enable_rights(folder: Path, shape: Shape) -> str | None:
-    """Returns the administrator's token; None if rights were on. Raises HoldfastError."""
+    """Returns the administrator's token; None if access control was on. Raises HoldfastError."""
     attempts = ATTEMPTS
     tls = Tls(certs_home(folder) / "ca.crt")
     async with Connection.to(shape.address(shape.first), TIMEOUT_S, tls) as admin:

@@ -55,6 +55,8 @@ def print_text(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> No
     click.echo("  holdfast cluster status")
     if len(shape.node_ids()) >= 3:  # the others are a majority
         lock = shlex.quote(str(dev_layout.node_home(folder.absolute(), shape.node_ids()[1]) / "data/LOCK"))
-        click.echo("to see leaders move, kill a node that the page Shards names as one; it is restarted:")
+        click.echo(
+            "to see a failover, kill a node that the Shards page shows as a leader; it will be restarted:"
+        )
         click.echo(f"  kill -9 $(cat {lock})")
     click.echo("Ctrl-C stops the cluster and keeps its data.")

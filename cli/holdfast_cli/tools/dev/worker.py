@@ -41,7 +41,9 @@ CONFIG_FILE: Final = "worker.toml"
 LOG_FILE: Final = "worker.log"
 TOKEN_FILE: Final = "worker.token"  # noqa: S105 - the name of a file
 POLL_S: Final = 0.5
-_HEADER: Final = "# The destinations of jobs. Changes take effect at once. See docs/operations/workers.md\n"
+_HEADER: Final = (
+    "# The destinations of jobs. Changes take effect immediately. See docs/operations/workers.md\n"
+)
 BRIDGE_JOB: Final = "dev-mqtt"
 """Not the default of `holdfast mqtt create`, so that a user's own bridge is left alone."""
 START_S: Final = 60.0

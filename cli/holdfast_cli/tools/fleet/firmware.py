@@ -1,6 +1,6 @@
 """A simulated device that speaks MQTT, as firmware for AWS's shadows does.
 
-It subscribes and asks for its shadow after each connect, drops messages with a lower version, and repeats a
+It subscribes and asks for its shadow after each connect, drops messages with a lower version, and retries a
 request until it is accepted. It asks for nothing while it stays connected, so a lost delta is not repaired.
 paho runs on the event loop: its own thread for each device would not scale to thousands.
 """
@@ -84,7 +84,7 @@ class Firmware:
         self._ask("get", {})
 
     def report(self, fields: dict[str, Any]) -> None:
-        """Sends them, with those of a report that is not accepted yet. Nothing happens while it is away."""
+        """Sends the values, plus any report that is not accepted yet. Does nothing while offline."""
         earlier = self._open["update"].body["state"]["reported"] if "update" in self._open else {}
         self._ask("update", {"state": {"reported": earlier | fields}})
 

@@ -45,13 +45,13 @@ DEVICES_MAX = 2_000_000
 MQTT_DEVICES_MAX = 10_000
 
 EXAMPLES = """
-# A living fleet in the namespace fleet, until Ctrl-C
+# Simulate a fleet in the namespace fleet, until Ctrl-C
 $ holdfast simulate-devices --devices 100000 --offline 10%
 
-# For a minute; then all return, and each is compared with its document
+# Run for a minute, then bring all devices online and compare each with its document
 $ holdfast simulate-devices --duration 1m
 
-# They speak MQTT; first run `holdfast mqtt create`
+# Connect over MQTT; run `holdfast mqtt create` first
 $ holdfast simulate-devices --mqtt mqtt://127.0.0.1:1883
 """
 
@@ -97,23 +97,27 @@ def _number(name: str, least: int, greatest: int, default: int, text: str) -> Ca
     help="Share of the devices that are offline at any time.",
 )
 @_number("--watching", 0, 5000, 100, "Number of devices that keep a watch open; the others only sync.")
-@_number("--rate", 1, 100_000, 50, "Regular syncs a second, of all devices together.")
-@_number("--changes", 0, 100_000, 5, "Changes of settings a second.")
+@_number("--rate", 1, 100_000, 50, "Regular syncs per second, for all devices together.")
+@_number("--changes", 0, 100_000, 5, "Settings changes per second.")
 @click.option(
-    "--duration", type=SECONDS, help="After this time, check all devices and end. Default: until Ctrl-C."
+    "--duration", type=SECONDS, help="Check all devices and exit after this time. Default: run until Ctrl-C."
 )
 @click.option(
-    "--prefix", default="sim-", show_default=True, help="Start of the devices' names; a number follows."
+    "--prefix",
+    default="sim-",
+    show_default=True,
+    help="Prefix of the device names, which is followed by a number.",
 )
 @click.option(
     "--bad", metavar="PATH=VALUE", callback=_bad,
-    help="A device with this setting hangs: it fetches, but reports nothing. Default: firmware=2.6.0.",
+    help="A setting that makes a device hang: it still fetches its settings, but reports nothing. Default:"
+    " firmware=2.6.0.",
 )  # fmt: skip
 @click.option(
     "--mqtt", "broker", metavar="URL", callback=_broker,
-    help=f"Each device connects to this broker, and uses the topics of shadows. At most {MQTT_DEVICES_MAX}.",
+    help=f"Connect each device to this broker, using the shadow topics. At most {MQTT_DEVICES_MAX} devices.",
 )  # fmt: skip
-@click.option("--seed", type=int, default=1, help="Seed of the random choices.")
+@click.option("--seed", type=int, default=1, help="Random seed.")
 @click.option(
     "-n",
     "--namespace",
@@ -125,10 +129,10 @@ def _number(name: str, least: int, greatest: int, default: int, text: str) -> Ca
 def simulate_devices(
     options: Options, /, namespace: str, duration: float | None, broker: tuple[str, int] | None, **plan: Any
 ) -> None:
-    """Runs devices that sync, watch, report, fail and return.
+    """Simulates a fleet of devices.
 
-    Their documents are made anew, with the label simulated=yes, and stay afterwards. Exit code 1: a device
-    ends with wrong settings.
+    The devices sync, watch, report, go offline and come back. Their documents are recreated with the label
+    simulated=yes, and are kept afterwards. The exit code is 1 if a device ends up with the wrong settings.
     """
     if broker is not None:
         _check_broker(broker, plan["devices"])
@@ -149,7 +153,7 @@ def simulate_devices(
 
 def _check_broker(broker: tuple[str, int], devices: int) -> None:
     if devices > MQTT_DEVICES_MAX:
-        raise click.UsageError(f"with --mqtt, --devices may be {MQTT_DEVICES_MAX}, not {devices}")
+        raise click.UsageError(f"with --mqtt, --devices may be at most {MQTT_DEVICES_MAX}, not {devices}")
     mqtt_fleet.check_system()
     try:
         socket.create_connection(broker, timeout=5).close()
@@ -187,9 +191,9 @@ async def simulate(
     *,
     is_quiet: bool = False,
 ) -> tuple[dict[str, int], list[str]]:
-    """Returns the figures and the wrong devices. Raises HoldfastError, CommandError.
+    """Returns the statistics and the wrong devices. Raises HoldfastError, CommandError.
 
-    is_quiet: once the devices are running, it prints no figures.
+    is_quiet: once the devices are running, it prints no statistics.
     """
     await create_namespace(options, namespace)
     async with open_client(options, namespace) as client:

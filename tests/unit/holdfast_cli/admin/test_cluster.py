@@ -85,7 +85,7 @@ def test_status_works_without_a_leader_of_the_placement_group():
         (3, 4, (), FEATURES[4][0]),
         (3, 5, FEATURES[4], FEATURES[5][0]),
         (LEVEL_MAX, LEVEL_MAX + 1, ("news",), "news"),
-        (LEVEL_MAX, LEVEL_MAX + 1, (), "features that this command does not know"),
+        (LEVEL_MAX, LEVEL_MAX + 1, (), "features that this version of the command does not know"),
     ],
 )
 def test_upgrade_tells_what_a_level_brings_whoever_answers(active, following, told, shown):

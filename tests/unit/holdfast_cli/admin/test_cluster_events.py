@@ -22,4 +22,4 @@ def test_a_text_steers_no_terminal_and_what_is_not_known_is_said(monkeypatch):
         "1970-01-01T00:01:00Z 10 s election 40 times in 60 s - won",
         r"- 70 s finding >= 9 s - a\x1b[2J\nb",
     ]
-    assert shown.stderr == "what only node 2 has seen is not known: it runs an earlier release\n"
+    assert shown.stderr == "events that only node 2 has seen are missing: it runs an earlier release\n"

@@ -101,7 +101,7 @@ def test_a_failure_halfway_is_not_reported_as_a_refusal(verb, successes):
 
     result = run(cluster(SetNode=answers), f"node {verb} cache-3")
 
-    assert (result.exit_code, "Repeat the command" in result.stderr) == (4, True)
+    assert (result.exit_code, "Run the command again" in result.stderr) == (4, True)
     assert "nothing was changed" not in result.stderr
 
 
@@ -156,7 +156,7 @@ def test_a_shard_that_always_needs_the_host_is_only_a_warning(overviews):
 
     result = run(cluster(), "node cordon a")
 
-    assert (result.exit_code, "stop with it: shard 2" in result.stderr) == (0, True)
+    assert (result.exit_code, "while it is down: shard 2" in result.stderr) == (0, True)
 
 
 def test_uncordon_waits_for_what_was_committed_when_it_began(overviews):

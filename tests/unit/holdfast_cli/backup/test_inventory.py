@@ -24,7 +24,7 @@ def prune(place, latest, keep):
         ({}, {"incarnation": 8}, "created again"),
         ({}, {"keys": {"default": 0}}, "empty or nearly so"),
         ({}, {"keys": {"default": 1}}, "empty or nearly so"),
-        ({"rights": True}, {}, "rights off"),
+        ({"rights": True}, {}, "access control off"),
         ({"index": 9}, {"index": 3}, "order is unknown"),
         ({"index": 3, "clock": 400}, {"index": 3}, "order is unknown"),
     ],
@@ -35,7 +35,7 @@ def test_a_guess_is_named_with_its_candidates_and_both_are_kept(tmp_path, first,
 
     doubt = newest(tmp_path).doubt
     assert (cause in doubt, [each.shown in doubt for each in both]) == (True, [True, True])
-    assert len(prune(tmp_path, both[1], 1).deleted) == (cause == "rights off")
+    assert len(prune(tmp_path, both[1], 1).deleted) == (cause == "access control off")
 
 
 def test_emptiness_is_that_of_the_wanted_namespaces(tmp_path):

@@ -23,7 +23,7 @@ from holdfast_cli.commands import CommandError
         (f"backups/holdfast_{'0' * 16}_{'5e' * 24}", "API token"),
         ("s3:///b", "no bucket"),
         ("file://var/backups", "three slashes"),
-        ("memory://x", "would end"),
+        ("memory://x", "would be lost"),
         (" ", "give a folder"),
     ],
 )

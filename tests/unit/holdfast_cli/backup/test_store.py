@@ -58,10 +58,10 @@ def forge_summary(own, _):
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
-        (lambda own, _: os.truncate(own / "shard-2.enc", 0), "shard-2.enc is cut"),
-        (lambda own, _: os.truncate(own / "shard-2.enc", 90), "shard-2.enc is cut"),
-        (lambda own, _: shutil.copy(own / "shard-3.enc", own / "shard-2.enc"), "another shard's file"),
-        (lambda own, other: shutil.copy(other / "shard-2.enc", own), "of another backup"),
+        (lambda own, _: os.truncate(own / "shard-2.enc", 0), "shard-2.enc is truncated"),
+        (lambda own, _: os.truncate(own / "shard-2.enc", 90), "shard-2.enc is truncated"),
+        (lambda own, _: shutil.copy(own / "shard-3.enc", own / "shard-2.enc"), "to another shard"),
+        (lambda own, other: shutil.copy(other / "shard-2.enc", own), "to another backup"),
         (forge_summary, "without its key"),
     ],
 )

@@ -55,7 +55,7 @@ def test_otherwise_runs_if_a_compare_is_false():
         ('{"Than": []}', "Than: unknown field; did you mean then?"),
         ('{"then": {}}', "then: must be a list"),
         ('{"then": ["x"]}', "then[0]: must be an object with one of get, put"),
-        ('{"then": [{"set": {}}]}', "then[0].set: unknown field; possible are get, put"),
+        ('{"then": [{"set": {}}]}', "then[0].set: unknown field; the valid fields are get, put"),
         ('{"then": [{"put": {"key": "a"}}]}', "then[0].put: value is missing"),
         ('{"then": [{"put": {"value": "a"}}]}', "then[0].put: key is missing"),
         ('{"then": [{"get": {"key": ""}}]}', "then[0].get: a key must have 1..1024 bytes"),

@@ -158,7 +158,7 @@ def test_a_rollout_refuses_every_habit(console, word):
 def test_a_pattern_that_finds_nothing_is_explained(console):
     """As a prefix and as a name."""
     assert "not a pattern" in device(console, "list --prefix lamp-*").stderr
-    assert "no pattern" in device(console, "show lamp-*").stderr
+    assert "not a pattern" in device(console, "show lamp-*").stderr
 
 
 def test_a_field_with_a_dot_stays_reachable(console):

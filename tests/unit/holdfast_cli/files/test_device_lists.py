@@ -53,7 +53,7 @@ def test_each_form_gives_the_names(tmp_path, form, encoding):
         ("device,site\na,b\nc,d,e\nf,g", "line 3 has 3 cells"),
         ('device,site\na,b\n"c,d\n', "line 3"),
         ('{"device": "a"}\n{"dev', "line 2: it is not JSON"),
-        ('{"count": 3}', "nor has it the field `device`"),
+        ('{"count": 3}', "nor an object with the field `device`"),
     ],
 )
 def test_a_damaged_list_gives_no_names(tmp_path, text, cause):

@@ -144,7 +144,7 @@ def test_commands_of_one_key_need_not_be_adjacent():
         (resp("SET a 1", "SET b 22")[:-3], "line 8: .* cut off"),
         (resp("SET a 1") + b"junk", "cut off or damaged"),
         (resp("SET a 1", "RENAME a b"), "RENAME a b.*redis-cli --rdb"),
-        (resp("SET a 1", "HSET a b c"), "no command"),
+        (resp("SET a 1", "HSET a b c"), "not a command"),
         (b'SET a 1\nSET b "{"a": 1}"\n', "line 2: the quotes"),
         (snapshot()[:-20], "cut off"),
         (snapshot() + resp("DEL ever"), "something follows"),
