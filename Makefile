@@ -25,126 +25,126 @@ help-all:
 setup: .venv/.ready ## create .venv and install the project with everything the tests need
 run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfast, Ctrl-C stops it)
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
-demo: .venv/.server ## the same with a fleet of simulated devices; open the address that it prints (DEVICES=1000)
+demo: .venv/.server ## like `make run`, with a fleet of simulated devices; open the address that it prints (DEVICES=1000)
 	@exec .venv/bin/holdfast dev --data ./.holdfast --fleet $(DEVICES) $(ARGS)
-test-unit: setup .venv/.compiled ## while you work: the unit tests of the product
+test-unit: setup .venv/.compiled ## run the product's unit tests, for quick feedback while you work
 	$(PYTEST) -m "not slow" tests/unit $(ARGS)
-test: setup .venv/.compiled ## in 5 minutes, with only Python: those, real clusters, the simulator and a short chaos run
+test: setup .venv/.compiled ## run the unit tests, real clusters, the simulator and a short chaos run (5 minutes, needs only Python)
 	$(PYTEST) -m "not slow" $(ARGS)
-test-all: setup .venv/.compiled ## every test: also earlier releases, the console, other languages and all chaos runs
+test-all: setup .venv/.compiled ## run every test, including earlier releases, the console, other languages and all chaos runs
 	$(PYTEST) $(ARGS)
-test-slow: setup .venv/.compiled #: the tests that `make test` leaves out
+test-slow: setup .venv/.compiled #: run the tests that `make test` leaves out
 	$(PYTEST) -m slow $(ARGS)
-test-stress: setup #: repeat the tests of ARGS while their processes are paused for 0.7 s again and again: RUNS=10
+test-stress: setup #: run the tests in ARGS several times while repeatedly pausing their processes for 0.7 s: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
-test-hosts: setup #: three hosts with three processes each: a rolling restart under load, and a drain (needs a quiet machine)
+test-hosts: setup #: test a rolling restart under load and a drain, on three hosts with three processes each (needs a quiet machine)
 	$(PY) -m pytest tests/integration/rolling_restart.py $(ARGS)
-test-lowest: setup #: some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
+test-lowest: setup #: run some of the tests with the lowest versions that pyproject.toml permits, and with protobuf 6
 	.ci/lowest
-coverage: setup $(SAFETY) #: branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
+coverage: setup $(SAFETY) #: measure the branch coverage of raft/ by its unit tests; fails unless the SAFETY modules reach 100 %
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report
 	$(PY) -m coverage report --fail-under=100 $(SAFETY)
-check: lint types lint-proto ## what must hold before a commit: lint, types, layers, protos, repository rules
+check: lint types lint-proto ## run the checks that must pass before a commit: lint, types, layers, protos, repository rules
 	$(PYTEST) tests/repo
-lint: setup #: ruff, Biome for the console, and the layers of ARCHITECTURE.md
+lint: setup #: run ruff, Biome for the console, and the check of the layers in ARCHITECTURE.md
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
 	.venv/bin/lint-imports --no-cache --no-logo
 	.ci/npm-tool biome check --error-on-warnings
-lint-proto: setup #: buf, and whether the committed stubs are those of proto/
+lint-proto: setup #: run buf, and check that the committed stubs match proto/
 	$(PY) tests/repo/stubs.py
 	.ci/buf lint
-lint-clients: #: linters of all Go code; linters and own tests of the three packages (needs Go, npm, Maven)
+lint-clients: #: lint all Go code, and lint and test the Go, Java and Node.js packages (needs Go, npm, Maven)
 	! gofmt -d client/go examples/go bench tests 2>&1 | grep .
 	for module in client/go examples/go tests/conformance/drivers; do go vet -C $$module -trimpath ./... || exit; done
 	go vet -C client/go -trimpath $(GOLOAD)
 	go test -C client/go -trimpath .
 	npm ci --prefix client/node --no-audit --no-fund --prefer-offline && npm test --prefix client/node
 	mvn --batch-mode --quiet --file client/java test spotless:check pmd:check
-types: setup #: mypy --strict
+types: setup #: run mypy --strict
 	.venv/bin/mypy
-format: setup ## let ruff and Biome rewrite what they can
+format: setup ## format the code and apply automatic fixes, with ruff and Biome
 	.venv/bin/ruff check --fix-only .
 	.venv/bin/ruff format .
 	.ci/npm-tool biome check --write
-proto: setup ## make the committed stubs from proto/
+proto: setup ## regenerate the committed stubs from proto/
 	$(PY) tests/repo/stubs.py --write
-docs: setup ## make the tables of docs/reference from the code, and the Grafana dashboards from their source
+docs: setup ## regenerate the tables in docs/reference from the code, and the Grafana dashboards from their source
 	$(PY) tests/repo/reference.py --write
 	$(PY) -m tests.repo.dashboards
-dist: setup #: wheel, source package, the three client packages, the image and checksums, in dist/ (root; BASE=, PACKAGES=)
+dist: setup #: build the wheel, source package, three client packages, image and checksums in dist/ (root; BASE=, PACKAGES=)
 	.ci/dist
-dist-cluster: #: three nodes from the image in dist/, as its user; puts and gets a key (root)
+dist-cluster: #: start three nodes from the image in dist/, as the image's user, then put and get a key (root)
 	.ci/dist-cluster
-deploy-systemd: setup #: `node install` and the units under systemd, in an emulated Debian guest (root, QEMU, mmdebstrap)
+deploy-systemd: setup #: test `node install` and the units under systemd, in an emulated Debian guest (root, QEMU, mmdebstrap)
 	$(PY) -m tests.engines.systemd
-deploy-docker: setup #: the image in dist/ and the compose file under Docker, in that guest (also micromamba)
+deploy-docker: setup #: test the image in dist/ and the compose file under Docker, in the same guest (also needs micromamba)
 	$(PY) -m tests.engines.docker
-deploy-kubernetes: setup #: the manifests and roll.sh against a real API server, without a kubelet (root, micromamba)
+deploy-kubernetes: setup #: test the manifests and roll.sh against a real API server, without a kubelet (root, micromamba)
 	$(PY) -m tests.engines.kubernetes
-vendor: #: fetch the libraries of the console again, in the versions that .ci/vendor names
+vendor: #: download the console's libraries again, in the versions listed in .ci/vendor
 	.ci/vendor
-pictures: setup #: the console on a real cluster, as PNGs in .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
+pictures: setup #: take screenshots of the console on a real cluster, into .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
 	$(PY) -m tests.console.pictures $(foreach view,$(VIEWS),'$(view)') $(ARGS)
-readme-picture: setup #: take docs/images/console.png again, of `holdfast dev --fleet`
+readme-picture: setup #: retake the screenshot docs/images/console.png, from `holdfast dev --fleet`
 	$(PY) -m tests.console.readme_picture
-sim: setup #: simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, PROFILE=, REPLICAS=1|3|5, RESULTS=file
+sim: setup #: run simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, PROFILE=, REPLICAS=1|3|5, RESULTS=file
 	$(PY) -m tests.sim run --seeds $(or $(SEEDS),300) $(if $(PROFILE),--profile $(PROFILE)) \
 	  $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(RESULTS),--results $(RESULTS))
-sim-planted: setup #: find every planted bug by the simulator (ARGS=--recorded: at its recorded seed, a minute)
+sim-planted: setup #: check that the simulator finds every planted bug (ARGS=--recorded uses the recorded seeds, and takes a minute)
 	$(PY) -m tests.planted.search $(ARGS)
-virtual: setup #: whole nodes and the real SDK in virtual time, under seeded faults: SEEDS=100 or FIRST:END (ARGS=--help)
+virtual: setup #: run whole nodes and the real SDK in virtual time, under seeded faults: SEEDS=100 or FIRST:END (ARGS=--help)
 	$(PY) -m tests.virtual run --seeds $(or $(SEEDS),100) $(ARGS)
-differential: setup #: generated programs through write-behind and as plain SQL: SEEDS=200 or FIRST:END, DATABASE=, RESULTS=file
+differential: setup #: compare write-behind with plain SQL on generated programs: SEEDS=200 or FIRST:END, DATABASE=, RESULTS=file
 	$(PY) -m tests.differential --seeds $(or $(SEEDS),200) $(if $(DATABASE),--database $(DATABASE)) \
 	  $(if $(RESULTS),--results $(RESULTS)) $(ARGS)
-chaos: setup #: break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
+chaos: setup #: inject each kind of fault in turn into a real 3-node cluster, as time allows: CHAOS_SECONDS=600, SEED=, OUT=a new folder
 	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) $(if $(CHAOS_RATE),--rate-min $(CHAOS_RATE)) \
 	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-hosts: setup #: three hosts, TLS, 1000 operations/s: a kill, new certificates, a new CA, a move; no call may fail (root)
+chaos-hosts: setup #: kill a node, rotate certificates and CA, and move a node, on three TLS hosts at 1000 operations/s; no call may fail (root)
 	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
 	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
 	  $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-upgrade: setup #: the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
+chaos-upgrade: setup #: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize, under load; no call may fail
 	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
 	  --in-order --no-errors --deadline 5 --workload counter --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-cache: setup #: Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
+chaos-cache: setup #: test Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
-chaos-fleet: setup #: device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
+chaos-fleet: setup #: test device documents under the same faults plus shard moves, on four nodes: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
-chaos-time: setup #: short times to live and locks of 1 s under every fault that leaves clocks right: CHAOS_SECONDS=600
+chaos-time: setup #: test short TTLs and 1 s locks under every fault that does not disturb the clocks: CHAOS_SECONDS=600
 	$(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
 	  --p99-ms 60000 --recovery-ms 10000 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-unary: setup #: unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
+chaos-unary: setup #: test unary calls from stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --in-flight 8 $(SERVICE_CHAOS)
-chaos-recover: setup #: destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
+chaos-recover: setup #: destroy a majority of the nodes under load and recover, once per seed: SEEDS=50, OUT=a folder to resume in
 	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-write-behind: setup #: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
 	$(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-rollout: setup #: a bad setting for 10 000 devices stops by itself; a good one reaches 100 000 under kills
+chaos-rollout: setup #: check that a bad rollout to 10 000 devices stops by itself, and that a good one reaches 100 000 despite kills
 	$(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-mqtt: setup #: 1000 MQTT devices: the time to a delta, then restarts of broker, bridge and nodes (needs Mosquitto)
+chaos-mqtt: setup #: measure delta latency with 1000 MQTT devices, then restart the broker, bridge and nodes (needs Mosquitto)
 	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-zoo: setup #: rollouts to MQTT firmware of many kinds, against what it really runs: SEEDS=200; continues in OUT
+chaos-zoo: setup #: check rollouts against the settings that many kinds of MQTT firmware really run: SEEDS=200, OUT=a folder to resume in
 	$(PY) -m holdfast_chaos zoo --seeds $(or $(SEEDS),200) $(if $(OUT),--out $(OUT)) $(ARGS)
-conformance: setup #: six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
+conformance: setup #: test six gRPC clients directly, with TLS, and through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
-clients: setup #: the packages and bare stubs under long faults, and what a package costs; prints targets (ARGS=--help)
+clients: setup #: test the packages and bare stubs under long faults, and measure each package's overhead; prints targets (ARGS=--help)
 	$(PY) -m tests.clients $(ARGS)
-fuzz-http: setup #: validate the OpenAPI file, and let schemathesis try it on a real node: EXAMPLES=100 of each method, SEED=
+fuzz-http: setup #: validate the OpenAPI file, and fuzz a real node with schemathesis: EXAMPLES=100 per method, SEED=
 	$(PY) -m tests.fuzz.http_api --examples $(or $(EXAMPLES),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
-example: setup #: an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
+example: setup #: load an HTTP service on PostgreSQL with and without the cache, and chart the difference
 	$(PY) -m examples.settings_service $(ARGS)
-example-write-behind: setup #: the same service takes writes while its database is stopped, and a worker stores them later
+example-write-behind: setup #: show the same service accepting writes while its database is down, and a worker storing them later
 	$(PY) -m examples.settings_service.write_behind $(ARGS)
-example-regions: setup #: two regions 50 ms apart, of which one is lost: the runbook, with its figures (root; ARGS=--help)
+example-regions: setup #: fail over between two regions 50 ms apart by the runbook, and print the measurements (root; ARGS=--help)
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
-outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 11 min (ARGS=--help)
+outages: setup #: compare Holdfast and Redis under Django, FastAPI and Flask during cache outages, about 11 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
-bench: setup #: the mission's load beside etcd and Redis, then all other rows (needs Go); or BEFORE=a version or commit (ROWS=mission,secured,...; ARGS=--help)
+bench: setup #: benchmark against etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=mission,secured,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
+bench-scale: setup #: measure scaling curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
 .venv/.server: pyproject.toml .ci/venv
