@@ -84,7 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if not options.process:
                 return host.run(config, arguments)
             if options.process > len(nodes):
-                raise ConfigError("processes", "was lowered while they run: restart all of them")  # noqa: TRY301
+                raise ConfigError("processes", "was lowered while nodes run: restart them all")  # noqa: TRY301
             host.end_with_parent()
             config = nodes[options.process - 1]
         reporter = systemd.reporter(options.process)
@@ -151,8 +151,15 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
     parser.add_argument("--processes", help="how many nodes run on this host, or auto")
     parser.add_argument("--process", type=int, help=argparse.SUPPRESS)  # which of them this is; see host.py
-    parser.add_argument("--insecure", action="store_true", default=None, help="permit plaintext off loopback")
-    parser.add_argument("--restore", action="store_true", default=None, help="as --init, for a restore")
+    parser.add_argument(
+        "--insecure",
+        action="store_true",
+        default=None,
+        help="allow plaintext on addresses other than loopback",
+    )
+    parser.add_argument(
+        "--restore", action="store_true", default=None, help="like --init, but wait for a restore"
+    )
     for name in ("ca", "cert", "key"):
         parser.add_argument(f"--tls-{name}", dest=f"tls.{name}_file", metavar="FILE", help=f"tls.{name}_file")
     return parser

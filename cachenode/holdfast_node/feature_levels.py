@@ -51,9 +51,9 @@ FEATURES: Final = {
         "eviction learns from misses at followers",
         "write-behind keeps a removal before a write, and no restarted counter overwrites its row",
         "a full queue accepts the repair of a refused change",
-        "one reader for each range of a consumer, and the right consume",
+        "one reader for each range of a consumer, and the consume permission",
         "whether MQTT devices are connected, and why their requests were rejected",
-        "leases, by which a namespace can have faster reads",
+        "read leases, which give a namespace faster reads",
     ),
     6: (
         "a cluster that starts from a list of nodes spreads its first shards over their hosts",

@@ -204,14 +204,14 @@ TOUCH_INTERVAL_MS: Final = 100
 # INVALID.
 NOT_AFTER_AHEAD_MS_MAX: Final = 10 * 60 * 1000
 REPEAT_TABLE_BYTES_MAX: Final = 64 * MIB
-# Values kept for repeated writes, of an operation and of a session. Beyond it a repeat gets
+# Values kept for retried writes, of an operation and of a session. Beyond it a retry gets
 # PREVIOUS_NOT_KEPT.
 REPEAT_VALUE_BYTES_MAX: Final = KIB
 REPEAT_SESSION_VALUE_BYTES_MAX: Final = MIB
 # The counted size of a record and of a session: about their memory.
 REPEAT_RECORD_BYTES: Final = 192
 REPEAT_SESSION_BYTES: Final = 512
-# Idempotency keys. A repeat may be sent for 60 s, be under way for 30 s, and then be served for 15 s.
+# Idempotency keys. A retry may be sent for 60 s, be under way for 30 s, and then be served for 15 s.
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
 IDEMPOTENCY_ATTEMPT_MS_MAX: Final = 15_000
 IDEMPOTENCY_RECORD_MS: Final = 60_000 + 30_000 + IDEMPOTENCY_ATTEMPT_MS_MAX

@@ -6,7 +6,7 @@ The work is an iterator, and each item ends a step. Callback code uses `run_in_s
 Invariants:
 - A slice for which the loop was late may be longer. So however slow the loop's turns are, the work ends
   within one turn and about seven times its own duration, unless it asks for longer rests.
-- Where work takes no time, as in the simulator, all of it is done at once.
+- Where work takes no time, as in the simulator, all of it is done immediately.
 """
 
 from __future__ import annotations

@@ -226,7 +226,7 @@ type DeviceChange struct {
 	Patch json.RawMessage
 	// Full means that Patch is the whole section: drop all fields before applying it.
 	Full bool
-	// Missing means that there is no document, so the section counts as empty. The watch goes on.
+	// Missing means that there is no document, so the section counts as empty. The watch continues.
 	Missing bool
 	// Point is where a later watch can resume.
 	Point string

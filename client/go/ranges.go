@@ -9,7 +9,7 @@ import (
 
 const (
 	scanPageKeys = 1000
-	// maxLostPages bounds how often DeletePrefix repeats a page whose answer was lost while its shards changed.
+	// maxLostPages bounds how often DeletePrefix retries a page whose answer was lost while its shards changed.
 	maxLostPages = 10
 )
 

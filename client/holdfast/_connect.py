@@ -131,7 +131,7 @@ def connect(
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
         InvalidError: an argument is wrong.
-        UnauthenticatedError: the cluster has rights, and does not know this client.
+        UnauthenticatedError: the cluster has access control enabled, and does not know this client.
         TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """

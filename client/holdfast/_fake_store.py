@@ -3,7 +3,7 @@
 Invariant: for a client, operations have the same results, revisions, expiry and events as in the state
 machine of a real shard; tests/integration/test_fake.py compares both. An error is a result, not an exception.
 
-It does not evict keys, replicate, store data on disk or recognise repeated operations. The caller passes the
+It does not evict keys, replicate, store data on disk or recognise retried operations. The caller passes the
 time.
 """
 

@@ -7,7 +7,7 @@ and calls again from there.
 Invariants:
 
 - The parts stay as they are for subscriptions at replicas, so either way can continue the other.
-- Until the relay has taken over, the subscriptions go on. So a shard that is down holds up no other one.
+- Until the relay has taken over, the subscriptions continue. So a shard that is down holds up no other one.
 - It keeps neither the watch nor the client alive.
 """
 
@@ -64,7 +64,7 @@ def prefix_of(keys: KeyRange) -> bytes:
 
 
 class WatchRelay:
-    """One attempt to serve a watch. It starts at once, and ends with `on_relay_end` or `cancel`."""
+    """One attempt to serve a watch. It starts immediately, and ends with `on_relay_end` or `cancel`."""
 
     def __init__(self, session: Session, watch: Watch, listener: RelayListener) -> None:
         self.has_taken_over = False
@@ -104,7 +104,7 @@ class WatchRelay:
             failure = error(Reason.STOPPED, "its relay has ended")
         except HoldfastError as problem:
             failure = problem.with_traceback(None)
-        if not self.has_taken_over:  # the parts would start the next one at once
+        if not self.has_taken_over:  # the parts would start the next one immediately
             await asyncio.sleep(max(failure.retry_after_ms, retry.BACKOFF_MS_MAX) / 1000)
         listener, watch = self._listener(), self._watch()
         if listener is not None and watch is not None:

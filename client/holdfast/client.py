@@ -235,7 +235,7 @@ class Client:
 
         Raises:
             ConditionFailedError: the condition did not hold; `.revision` is the key's current revision.
-            UnknownOutcomeError: the write may have taken effect: read the key before you repeat it.
+            UnknownOutcomeError: the write may have taken effect: read the key before you retry it.
         """
         if running_loop() is not self._home.loop:
             self._home.check()
@@ -284,7 +284,7 @@ class Client:
     async def remove(
         self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None
     ) -> DeleteResult:
-        """As `delete`, and write-behind deletes the key's row, also if the key is not in the cluster."""
+        """As `delete`, and write-behind deletes the key's row, even if the key is not in the cluster."""
         check_put_conditions(if_revision, False, False)
         self._home.check()
         await self._backend.wait_for_cluster(self._timeout(timeout_s))

@@ -8,7 +8,7 @@
     │   │   └── InvalidTypeError   an argument has the wrong type; also a TypeError
     │   ├── ConditionFailedError   a condition did not hold; .revision is the key's current revision
     │   ├── UnauthenticatedError   the API token is missing, unknown, expired or revoked
-    │   ├── PermissionDeniedError  the user lacks the right
+    │   ├── PermissionDeniedError  the user lacks the permission
     │   ├── DeadlineError      no answer in time; also a TimeoutError
     │   ├── UnavailableError   no node can serve the key now; also a ConnectionError
     │   │   └── NoQuorumError  the shard has lost its majority
@@ -16,7 +16,7 @@
     │   ├── BusyError          the cluster or the client is overloaded; wait .retry_after_ms
     │   ├── OutOfSpaceError    the namespace is full and does not evict
     │   └── (every other reason raises RefusedError itself; see .reason)
-    ├── UnknownOutcomeError    the write may have taken effect: read before you repeat it
+    ├── UnknownOutcomeError    the write may have taken effect: read before you retry it
     ├── PreviousNotKeptError   the write took effect once; its previous value is no longer available
     └── SomeFailedError        some of many operations failed; .outcomes has the result of each
 
@@ -29,8 +29,8 @@ A write that only one client may win:
     except holdfast.UnknownOutcomeError:
         ...  # read the key to find out
 
-Invariant: only refused errors are also a TimeoutError or a ConnectionError. Retry decorators repeat a call
-that raises one of these, and repeating a write with an unknown outcome could apply it twice.
+Invariant: only refused errors are also a TimeoutError or a ConnectionError. Retry decorators retry a call
+that raises one of these, and retrying a write with an unknown outcome could apply it twice.
 
 Nodes create the same errors and send them as protobuf; `Reason` has the numbers of types.proto. Use `error`
 to create one: it picks the class that fits the reason and the outcome.
@@ -249,7 +249,7 @@ class PermissionDeniedError(RefusedError):
 
 
 class UnknownOutcomeError(HoldfastError):
-    """The write may have taken effect or not. Read the key before you repeat the write."""
+    """The write may have taken effect or not. Read the key before you retry the write."""
 
 
 class PreviousNotKeptError(HoldfastError):

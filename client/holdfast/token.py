@@ -124,7 +124,7 @@ class Token:
             BadTokenError: the tokens belong to different clusters or incarnations.
         """
         if origin := other_origin(other.cluster_id, other.incarnation, self.cluster_id, self.incarnation):
-            raise BadTokenError(f"the token is of {origin}")
+            raise BadTokenError(f"the token is from {origin}")
         before = list(self._entries)
         for entry in other._entries:
             if not self.raise_to(entry):

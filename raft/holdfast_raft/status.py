@@ -17,7 +17,7 @@ class Role(Enum):
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """One replica's current figures.
+    """One replica's current statistics.
 
     Attributes:
         group: id of the group.

@@ -227,10 +227,10 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     page.on("response", lambda response: response.status == 403 and refused.append(response.url))
     for view, what in (
         ("nodes", "nodes"), ("plans", "plans"), ("nodes?id=1", "nodes"), ("slow", "slow operations"),
-        ("namespaces?name=shop", "its figures"),
+        ("namespaces?name=shop", "its statistics"),
     ):  # fmt: skip
         page.goto(rights_cluster.url(view))
-        expect(page.get_by_text(f"You do not have the right to see {what}")).to_be_visible()
+        expect(page.get_by_text(f"You do not have permission to see {what}")).to_be_visible()
     assert refused == []
 
 

@@ -72,7 +72,7 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     token = cluster.user("reader", "read -n towns --prefix oslo-", "read -n towns --prefix turku-")
     page.goto(cluster.url("devices"))
     log_in(page, token)
-    expect(page.get_by_text("Your rights cover the names that begin with: oslo-")).to_be_visible()
+    expect(page.get_by_text("Your permissions cover the names that begin with: oslo-")).to_be_visible()
     page.get_by_label("or its beginning").fill("-1")
     page.keyboard.press("Enter")
     expect(page.get_by_role("table", name="Similar").get_by_role("link")).to_have_text(["oslo-1", "turku-17"])
@@ -88,9 +88,9 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     expect(page.get_by_text("To record who makes changes")).to_contain_text("changes, run holdfast auth")
     expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
     for view, text in (
-        ("keys?namespace=towns&pattern=rome*", "You do not have the right to see this"),
-        ("devices?namespace=towns&device=rome-1", "You do not have the right to see this"),
-        ("rollouts", "You do not have the right to see rollouts"),
+        ("keys?namespace=towns&pattern=rome*", "You do not have permission to see this"),
+        ("devices?namespace=towns&device=rome-1", "You do not have permission to see this"),
+        ("rollouts", "You do not have permission to see rollouts"),
         ("jobs", "No jobs"),
         ("users", "read in towns, on keys that begin with oslo-"),
     ):
@@ -101,7 +101,7 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     page.goto(cluster.url("devices?namespace=towns&device=oslo-1"))
     page.get_by_role("button", name="Log out").click()
     log_in(page, cluster.user("oslo-1", "device -n towns"))
-    expect(page.get_by_text("You do not have the right to see this")).to_be_visible()
+    expect(page.get_by_text("You do not have permission to see this")).to_be_visible()
 
     page.goto(cluster.url("users"))
     page.get_by_role("button", name="Log out").click()

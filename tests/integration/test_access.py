@@ -162,11 +162,11 @@ def test_history_and_audit_name_the_author(cluster):
         ("role delete admin", "built in"),
         ("role grant spare read -n absent", "no namespace 'absent'"),
         ("role grant spare read -n default --prefix d/{user}", "separator"),
-        ("role revoke spare read -n default", "no such right"),
+        ("role revoke spare read -n default", "no such permission"),
         ("user create x --role absent", "no role 'absent'"),
         ("user create (node)", "is not 1 to 64"),
-        ("token create absent", "is no user"),
-        ("auth enable", "on already"),
+        ("token create absent", "is not a user"),
+        ("auth enable", "already enabled"),
     ],
 )
 def test_a_wrong_change_is_refused_whole(cluster, line, cause):
@@ -243,24 +243,24 @@ def test_a_node_alone_keeps_its_rights_and_says_so(tmp_path):
 
         restart()
         eventually(lambda: "access.stale" in node.log(), "the log tells")
-        assert "rights stay at version" in node.ask("/healthz")[1]
+        assert "permissions stay at version" in node.ask("/healthz")[1]
         with cluster.connect(token, level=Level.ANY) as client:
             assert not client.get("a")
             with pytest.raises(PermissionDeniedError):
                 client.get("b")
         strict = pb.GetRequest(key={"namespace": "strict", "key": b"a"}, get={"level": "LEVEL_ANY"})
-        with node.channel() as channel, pytest.raises(Exception, match="cannot confirm the rights"):
+        with node.channel() as channel, pytest.raises(Exception, match="cannot confirm the permissions"):
             CacheStub(channel).Get(strict, timeout=30)
 
         cluster.environment["HOLDFAST_TLS_MODE"] = "prefer"
         restart()
-        assert (node.reap(), "need TLS" in node.log()) == (1, True)
+        assert (node.reap(), "needs TLS" in node.log()) == (1, True)
 
         del cluster.environment["HOLDFAST_TLS_MODE"]
         (node.config.parent / "data/access.table").write_bytes(b"damaged")
         restart()
         eventually(lambda: "node.ready" in node.log(), "the port is open")
-        with node.channel() as channel, pytest.raises(Exception, match="waits for the rights"):
+        with node.channel() as channel, pytest.raises(Exception, match="is waiting for the permissions"):
             CacheStub(channel).Get(strict, timeout=30, wait_for_ready=True)
 
 

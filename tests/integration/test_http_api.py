@@ -440,7 +440,7 @@ def test_a_compressed_body_counts_at_its_real_size(cluster):
         watches = [channel.open("POST", WATCH, body, {**LINES, **GZIP, **PATIENT}) for channel in channels]
         *_, last = watches[0] if watches[-1].status == 200 else watches[-1]
 
-    assert b"as many bytes of requests" in last
+    assert b"no memory for more requests" in last
 
 
 def test_a_node_that_stops_ends_its_streams_with_an_error(cluster):

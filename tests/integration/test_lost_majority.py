@@ -108,7 +108,7 @@ def test_only_the_local_administrator_reads_a_namespace_that_refuses(cluster):
         assert client.get("card").value == b"1234"
     with (
         cluster.connect(cluster.token, namespace="pay", level=Level.ANY) as client,
-        pytest.raises(NoQuorumError, match="cannot confirm the rights"),
+        pytest.raises(NoQuorumError, match="cannot confirm the permissions"),
     ):
         client.get("card")
 

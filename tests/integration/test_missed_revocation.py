@@ -56,7 +56,7 @@ def test_a_node_that_starts_waits_for_the_rights(cluster):
             stack.callback(node.signal, signal.SIGCONT)
         third.start()
         eventually(lambda: third.log().count("node.ready") > starts, "its ports are open")
-        eventually(lambda: "has confirmed this node's rights" in third.ask("/readyz")[1], "it says so")
+        eventually(lambda: "has confirmed this node's permissions" in third.ask("/readyz")[1], "it says so")
         stub = CacheStub(stack.enter_context(third.channel(tls)))
         call = stub.Get.future(GET, timeout=30, wait_for_ready=True)
         with pytest.raises(grpc.RpcError, match="DEADLINE_EXCEEDED"):
@@ -241,7 +241,7 @@ def test_a_leader_checks_the_certificate_of_a_forwarded_call(cluster, path):
         stub = CacheStub(channel)
         assert forward("admin:", f"{version - 1} {other}") == ""
         assert "the certificate is revoked" in forward("admin:", f"{version - 1} {other},{key}")
-        assert "of the rights" in forward("admin:", ""), "an earlier release, which has not polled"
+        assert "of the permissions" in forward("admin:", ""), "an earlier release, which has not polled"
         if path == "frame":  # what a service has checked, such as the call of a device
             assert forward("(node)::cleared", f"{version}") == ""
-            assert f"version {version - 1} of the rights" in forward("(node)::cleared", f"{version - 1}")
+            assert f"version {version - 1} of the permissions" in forward("(node)::cleared", f"{version - 1}")

@@ -435,7 +435,7 @@ def test_create_refuses_what_cannot_work(cluster):
         ("second", "serves these topics"),
         ("second --to plain", "check mqtt:// or mqtts://"),
         ("second --to nameless", "tls_cert"),
-        ("second --to confined", "Check the rights of the bridge's user"),
+        ("second --to confined", "Check the permissions of the bridge's user"),
         ("second --prefix /things", "single quotes"),
         ("second --prefix other -n default", "evicts keys"),
     ):

@@ -60,7 +60,7 @@ def test_a_node_without_client_certificates_is_insecure_while_rights_are_off(clu
     done = CliRunner().invoke(root, ["auth", "disable", "--endpoints", first.address], env=given)
     try:
         cluster.settle()
-        assert "ask for no client certificate: 2." in done.stderr
+        assert "do not require a client certificate: 2." in done.stderr
         assert (signs(first), signs(second), open_nodes()) == ((False, False), (True, True), [2])
         assert whole_log(second).count("node.insecure") == 2
         assert "access.off" in whole_log(first)
@@ -104,7 +104,7 @@ def test_a_token_in_the_wrong_place_reaches_no_file_and_no_answer(cluster):
     ("mistake", "says"),
     [
         ("certificate", "this would be node 3"),
-        ("port", "for HTTP"),
+        ("port", "not its HTTP or peer port"),
         ("advertise", "node 2 is running at"),
     ],
 )

@@ -173,10 +173,10 @@ def test_create_refuses_keys_itself_a_circle_and_the_wrong_direction(regions):
     assert "has 1 key" in us.refuses("mirror create fine full --from eu")
     assert "fine" not in [each["name"] for each in us("namespace list")]
     assert "cannot mirror itself" in us.refuses("mirror create full --from us")
-    assert "no circle" in eu.refuses("mirror create shop --from us --overwrite")
+    assert "a chain or a cycle" in eu.refuses("mirror create shop --from us --overwrite")
     assert "has no namespace absent" in us.refuses("mirror create absent --from eu")
-    assert "no promoted mirror" in us.refuses("mirror reverse full --from eu")
-    assert "is no mirror" in eu.refuses("mirror promote shop")
+    assert "not a promoted mirror" in us.refuses("mirror reverse full --from eu")
+    assert "is not a mirror" in eu.refuses("mirror promote shop")
     assert not us.is_read_only("full")
     assert us.content("full") == {b"k": b"us"}
 

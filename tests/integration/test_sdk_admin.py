@@ -92,7 +92,7 @@ def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
 
     admin.create_namespace("tenant")
 
-    assert "have rights to this one, by the roles former" in caplog.text
+    assert "have permissions on this one, through the roles former" in caplog.text
 
 
 def test_sizes_that_the_user_may_not_see_are_none(cluster, admin):

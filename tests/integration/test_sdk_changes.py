@@ -216,7 +216,7 @@ def test_a_slow_reader_keeps_its_lease_and_a_frozen_one_learns_of_its_loss(clust
 def test_no_reader_takes_the_changes_of_write_behind(real):
     """`wait` would call them stored."""
     real.changes.create("write-behind.users", stores=True)
-    with pytest.raises(HoldfastError, match="is that of a job"):
+    with pytest.raises(HoldfastError, match="belongs to a job"):
         drained(real, "write-behind.users")
 
 

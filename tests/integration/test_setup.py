@@ -279,7 +279,7 @@ def test_a_replaced_disk_that_returns_serves_nothing_once_it_knows(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("words", "says"), [(["--restore"], "backup restore"), ([], "is not that of a user")]
+    ("words", "says"), [(["--restore"], "backup restore"), ([], "does not belong to a user")]
 )
 def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, monkeypatch):
     """The node ends right after it has made its directory, and the command before it has an answer."""
@@ -413,7 +413,7 @@ def test_seeds_exclude_the_other_ways_to_start(more):
     """With them, a start could found a cluster or take an old id."""
     raw = {"cluster_id": "test", "seeds": "127.0.0.1:7400", "address": "127.0.0.1:7400", "data_dir": "data"}
 
-    with pytest.raises(ConfigError, match="does not go with `seeds`"):
+    with pytest.raises(ConfigError, match="cannot be combined with `seeds`"):
         from_mapping(raw | more)
 
 

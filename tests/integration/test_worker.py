@@ -224,7 +224,7 @@ def test_a_job_that_does_not_fit_a_worker_is_left_alone_with_the_reason(cluster,
         "newer": ({"format": 2}, "up to format 1"),
         "unknown": ({"kind": "sweep"}, "does not know the kind 'sweep'"),
         "intruder": ({"destination": "reserved"}, "does not permit namespace default"),
-        "foreign": ({"namespace": "other"}, "lacks the right admin on namespace other"),
+        "foreign": ({"namespace": "other"}, "lacks the admin permission on namespace other"),
         "early": ({"destination": "later"}, "has no destination 'later' (it has: main, reserved)"),
     }
     for name, (fields, _) in reasons.items():

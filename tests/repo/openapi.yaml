@@ -96,7 +96,7 @@ paths:
         - &request_id
           name: Holdfast-Request-Id
           in: header
-          description: SESSION:SEQUENCE:NOT_AFTER_MS makes the write safe to repeat. See the schema RequestId.
+          description: SESSION:SEQUENCE:NOT_AFTER_MS makes the write safe to retry. See the schema RequestId.
           schema: {type: string, pattern: "^[0-9a-fA-F]{32}:[0-9]{1,19}:[0-9]{1,18}$"}
         - &idempotency_key {$ref: "#/components/parameters/IdempotencyKey"}
       requestBody: {required: true, content: *value}
@@ -156,12 +156,12 @@ x-examples:
   Devices/Delete: {namespace: fleet, device: pump}
 components:
   securitySchemes:
-    token: {type: http, scheme: bearer, description: An API token. Not needed while rights are off.}
+    token: {type: http, scheme: bearer, description: An API token. Not needed while access control is disabled.}
   parameters:
     IdempotencyKey:
       name: Idempotency-Key
       in: header
-      description: A new random text for each write. Its repeats within 60 s take effect once. Excludes a request id.
+      description: A random string, new for each write. The write takes effect once if you retry it within 60 s. Not allowed with a request id.
       schema: {type: string, pattern: "^[!-~]{1,255}$"}
     Timeout:
       name: Connect-Timeout-Ms

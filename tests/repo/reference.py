@@ -62,7 +62,7 @@ def metrics_table() -> str:
     from holdfast_node.monitoring.metrics import METRICS
 
     return table(
-        ("metric", "kind", "labels", "what it says"),
+        ("metric", "kind", "labels", "what it measures"),
         (
             (f"`{m.name}{'_total' if m.kind == 'counter' else ''}`", m.kind, ", ".join(m.labels), m.text)
             for m in METRICS

@@ -232,7 +232,7 @@ async def test_a_mistake_in_a_confirmation_confirms_nothing(cluster):
     elsewhere = pb.ChangesConfirmRequest(receipt=page.receipt)
 
     assert "key_text" in (await error_of(consumer.confirm([page], refusals=decoded))).message
-    assert "is of namespace shop" in (await error_of(consumer.stubs.changes.Confirm(elsewhere))).message
+    assert "belongs to namespace shop" in (await error_of(consumer.stubs.changes.Confirm(elsewhere))).message
     assert await consumer.confirm([page], refusals=[{"key_text": "row/1234", "reason": "bad"}]) == 1
     assert list(seen(await consumer.take(refused=True))) == ["row/1234"]
 

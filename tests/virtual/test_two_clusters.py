@@ -28,7 +28,7 @@ async def test_empty_nodes_end_beside_a_survivor(cluster):
 
     for node in cluster.others(2):
         assert await node.ended() == 1
-        assert f"exists already: its node at {survivor.address}" in node.refusal
+        assert f"already exists: its node at {survivor.address}" in node.refusal
         assert "holdfast recover plan" in node.refusal
         assert [file.name for file in node.spec.data.iterdir()] == ["LOCK"]
     assert survivor.is_running

@@ -89,7 +89,7 @@ class Holder:
 
     @property
     def progress(self) -> Progress:
-        """The latest report, without figures that have become wrong since."""
+        """The latest report, without statistics that have become wrong since."""
         lag_s, silent_s = self._progress.lag_s, time.monotonic() - self._reported_at
         if lag_s is not None and silent_s > SILENT_S:
             lag_s = round(lag_s + silent_s)
@@ -268,7 +268,7 @@ class Holder:
 
 
 def _cause(problem: BaseException) -> BaseException:
-    """The exception that counts, also if a kind's task group has wrapped it."""
+    """The exception that counts, even if a kind's task group has wrapped it."""
     while isinstance(problem, BaseExceptionGroup):
         problem = (problem.subgroup(StoppedError) or problem).exceptions[0]
     return problem

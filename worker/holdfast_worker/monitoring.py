@@ -33,11 +33,17 @@ class Figure(NamedTuple):
 
 JOB_FIGURES: Final = (
     Figure(
-        "holdfast_job_running", "1: the job works. 0: it starts or retries.", lambda h: h.phase == "running"
+        "holdfast_job_running",
+        "1 while the job is working, 0 while it is starting or retrying.",
+        lambda h: h.phase == "running",
     ),
     Figure("holdfast_job_failures_total", "Attempts that have failed.", lambda h: h.failures),
     Figure("holdfast_job_items_total", "Items that have reached the destination.", lambda h: h.items),
-    Figure("holdfast_job_lag_seconds", "Age of the oldest change that has not.", lambda h: h.progress.lag_s),
+    Figure(
+        "holdfast_job_lag_seconds",
+        "Age of the oldest change that has not reached the destination.",
+        lambda h: h.progress.lag_s,
+    ),
     Figure(
         "holdfast_job_set_aside", "Items that the destination has refused.", lambda h: h.progress.set_aside
     ),
@@ -50,9 +56,13 @@ class _Figures:
 
     def collect(self) -> Iterator[Metric]:
         worker = self._worker
-        yield GaugeMetricFamily("holdfast_worker_ready", "1: it can take jobs.", not worker.problem)
         yield GaugeMetricFamily(
-            "holdfast_worker_config_valid", "0: it uses an earlier configuration.", not worker.config_problem
+            "holdfast_worker_ready", "1 while the worker can take jobs.", not worker.problem
+        )
+        yield GaugeMetricFamily(
+            "holdfast_worker_config_valid",
+            "0 while the worker is still using an earlier configuration.",
+            not worker.config_problem,
         )
         for figure in JOB_FIGURES:
             form = CounterMetricFamily if figure.name.endswith("_total") else GaugeMetricFamily
@@ -65,7 +75,7 @@ class _Figures:
 
     def _expiries(self) -> Metric:
         """Of each destination, so that a standby worker reports its own certificate too."""
-        meaning = "When the certificate of a bridge or its broker, or the CA of that, expires."
+        meaning = "When the certificate of a bridge or its broker, or that certificate's CA, expires."
         family = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
         used = {holder.job.destination for holder in self._worker.holders.values() if holder.phase}
         for name, binding in self._worker._config.bindings.items():

@@ -91,7 +91,7 @@ class Tracker:
         clock = asyncio.get_running_loop().time
         deadline = clock() + (START_S / 3 if self._starts_worker() else NOTICE_S)
         while workers := await self.jobs.workers():
-            # Rights to a namespace can be granted only when it exists, which that of a mirror may not yet.
+            # Permissions can be granted only on a namespace that exists, and a mirror may not exist yet.
             if not (
                 why := why_unheld(job, [msgspec.structs.replace(each, namespaces=None) for each in workers])
             ):
@@ -108,7 +108,7 @@ class Tracker:
         while True:
             entry = await self.jobs.wait(job, lambda entry: entry.phase not in _UNTRIED, NOTICE_S)
             if entry is None:
-                raise ProcedureError(f"job {job.path} was deleted meanwhile")
+                raise ProcedureError(f"job {job.path} was deleted in the meantime")
             if entry.phase not in _UNTRIED or clock() >= deadline or await self.problem_of(entry):
                 return entry
 
@@ -125,14 +125,14 @@ class Tracker:
             await self.jobs.change(job, paused=True)
         entry = await self.jobs.wait(job, lambda entry: entry.phase != "pausing", wait_s)
         if entry is None or not entry.job.paused:
-            raise ProcedureError(f"job {job.path} was {'resumed' if entry else 'deleted'} meanwhile")
+            raise ProcedureError(f"job {job.path} was {'resumed' if entry else 'deleted'} in the meantime")
         return entry
 
     @asynccontextmanager
     async def at_rest(self, job: Job, wait_s: float) -> AsyncIterator[Entry]:
         """Pauses the job for the block, unless it is paused or has stopped. The entry is as from `pause`."""
         if (entry := await self.jobs.get(job.namespace, job.name)) is None:
-            raise ProcedureError(f"job {job.path} was deleted meanwhile")
+            raise ProcedureError(f"job {job.path} was deleted in the meantime")
         if entry.phase == "stopped":
             yield entry._replace(holder="")  # its call has ended
         elif entry.job.paused:
@@ -145,7 +145,7 @@ class Tracker:
                 await self._resume(job)
 
     async def _resume(self, job: Job) -> None:
-        """It ends also if it is cancelled once, as by Ctrl-C."""
+        """It ends even if it is cancelled once, as by Ctrl-C."""
         resuming = asyncio.ensure_future(self.jobs.change(job, paused=False))
         try:
             try:

@@ -93,7 +93,7 @@ class Run:
     def report(self, **changes: Any) -> None:
         """Reports that the job works, and changes the given fields of `Progress`. It costs no request.
 
-        Call it only after something has succeeded, also if there was nothing to do: it ends the phase
+        Call it only after something has succeeded, even if there was nothing to do: it ends the phase
         `retrying`, and the next failure has the shortest pause again. Others see it within a second.
         """
         self.progress = msgspec.structs.replace(self.progress or Progress(), **changes)

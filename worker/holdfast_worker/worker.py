@@ -1,6 +1,6 @@
 """The worker: looks for jobs without a holder that it can run, and gives each a `Holder`.
 
-It polls, because that needs no special case for a restore, a recovery or a change of its rights.
+It polls, because that needs no special case for a restore, a recovery or a change of its permissions.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ POLL_S: Final = 0.5
 POLL_S_PER_JOB: Final = 0.0001
 """About five times what a stored job adds to a scan, so thousands of ended ones keep no worker busy."""
 ANNOUNCE_S: Final = 1.0
-"""Between the times at which it reads its configuration and its rights, and reports that it runs."""
+"""Between the times at which it reads its configuration and its permissions, and reports that it runs."""
 REMEMBERED_MS: Final = 15 * 60_000
 """For this long after it has died, the cluster reports it as lost."""
 YIELD_S, YIELD_S_MAX = 0.3, 1.0
@@ -133,7 +133,7 @@ class WorkerProcess:
             uptime_ms=int(1000 * (time.monotonic() - self._started_at)),
         )
         if self._me.namespaces == ():
-            self._set_problem("its user lacks the right admin on any namespace, so it can run no job")
+            self._set_problem("its user lacks the admin permission on any namespace, so it can run no job")
             return
         if self.problem:
             await jobs.create_namespace()

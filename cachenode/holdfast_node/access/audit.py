@@ -61,7 +61,8 @@ class AuditLog:
             return
         if self.problem:
             message = (
-                f"node {self._node} cannot write its audit log, which this needs: free space on its disk"
+                f"node {self._node} cannot write its audit log, and this call must be audited: free space on"
+                " its disk"
             )
             raise error(Reason.DISK_FULL, message)
         if len(self._waiting) > WAITING_MAX // 2:

@@ -3,7 +3,7 @@
 The entry contains only the resulting rows and the version that they are based on. So these rules can change
 without a feature level.
 
-Invariant: while rights are on, no change leaves the cluster without an administrator.
+Invariant: while access control is on, no change leaves the cluster without an administrator.
 """
 
 from __future__ import annotations
@@ -62,10 +62,10 @@ class Change:
         after = self._table.changed(self.rows)
         if len(after.rows) > ROWS_MAX or sum(map(len, after.rows.values())) > TABLE_BYTES_MAX:
             raise _refused(
-                f"users, roles, tokens and revoked keys may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes"
-                " together: delete some, cover many certificates by one user with *, or sign the tokens of"
-                " devices with `holdfast token create --devices` or `--key`. Revoking a signing key frees the"
-                " rows of its revoked tokens"
+                f"users, roles, tokens and revoked keys are limited to {ROWS_MAX} entries and"
+                f" {TABLE_BYTES_MAX} bytes in total: delete some, cover many certificates with one wildcard"
+                " user (*), or sign device tokens with `holdfast token create --devices` or `--key`."
+                " Revoking a signing key frees the entries of its revoked tokens"
             )
         if not after.enabled or (self.rows.keys().isdisjoint(self._table.rows) and not self._adds_user()):
             return
@@ -82,14 +82,16 @@ class Change:
             raise _refused("this would remove the last token of an administrator: create another one first")
 
     def _adds_user(self) -> bool:
-        """A new user takes rights away if it hides one with `*`."""
+        """A new user takes permissions away if it hides one with `*`."""
         return any(key.startswith(USER) for key in self.rows)
 
     # ---- settings ----
 
     def enable(self, _: Any) -> dict[str, Any]:
         if self._table.enabled:
-            raise _refused("rights are on already; `holdfast token create admin` makes another token")
+            raise _refused(
+                "access control is already enabled; `holdfast token create admin` creates another token"
+            )
         self.rows[t.ENABLED] = b"1"
         is_new = self._table.get(USER, "admin") is None
         self.set_user(pb.SetUserRequest(name="admin", create=is_new, grant=["admin"]))
@@ -160,14 +162,15 @@ class Change:
         for right in request.revoke:
             if right not in rights:
                 raise _refused(
-                    f"the role has no such right: give it as `holdfast role show {request.name}` does"
+                    "the role has no such permission: write it exactly as `holdfast role show"
+                    f" {request.name}` prints it"
                 )
             rights.remove(right)
         for right in request.grant:
             self._check_right(right)
             rights += [right] if right not in rights else []
             if len(rights) > RIGHTS_MAX:
-                raise _invalid("grant", f"a role has at most {RIGHTS_MAX} rights")
+                raise _invalid("grant", f"a role has at most {RIGHTS_MAX} permissions")
         role = pb.Role(name=request.name, rights=rights)
         self._put(ROLE, role.name, role)
         return {"role": role}
@@ -185,7 +188,8 @@ class Change:
             raise _invalid("prefix", f"may have {KEY_BYTES_MAX} bytes, has {len(right.prefix)}")
         if _OPEN_NAME.search(right.prefix):
             raise _invalid(
-                "prefix", "needs a separator after {user}, such as /: else user a reaches the keys of ab"
+                "prefix",
+                "needs a separator after {user}, such as /, or user a could access the keys of user ab",
             )
         if _OTHER_PLACEHOLDER.search(right.prefix):
             raise _invalid("prefix", "write the name of the caller as {user}")
@@ -208,27 +212,27 @@ class Change:
         if self._table.user_of(name) is not None:
             return self._with_secret(self._new_token(name, request))
         if USER_NAME.fullmatch(name) or USER + name in self._table.rows:
-            raise _invalid("user", f"{name[:80]!r} is no user: create it, and give a name without *")
+            raise _invalid("user", f"{name[:80]!r} is not a user: create it, and give a name without *")
         if problem := name_problem(name):
             raise _invalid("user", problem)
         user = self._table.user_of_device(name)
         if user is None or not self._table.device_rights_of(user):
             raise _invalid(
                 "user",
-                f"{name[:80]!r} is no user, and cannot be one. If it is a device, give a user with the"
-                " permission device: `holdfast token create USER --device NAME`",
+                f"{name[:80]!r} is not a user, and cannot be one. If it is a device, give a user with the"
+                " device permission: `holdfast token create USER --device NAME`",
             )
         return self._with_secret(self._new_token(user.name, request, device=name))
 
     def create_device_token(self, request: pb.CreateDeviceTokenRequest) -> dict[str, Any]:
         user = self._table.user_named(request.user)
         if user is None:
-            raise _invalid("user", f"{request.user[:80]!r} is no user; `holdfast user list` shows all")
+            raise _invalid("user", f"{request.user[:80]!r} is not a user; `holdfast user list` shows all")
         if not self._table.device_rights_of(user):
             raise _invalid(
                 "user",
-                f"{request.user} lacks the permission device: give it to one of its roles, with"
-                " `holdfast role grant ROLE device -n NAMESPACE`",
+                f"{request.user} lacks the device permission: grant it to one of its roles, with `holdfast"
+                " role grant ROLE device -n NAMESPACE`",
             )
         if request.HasField("public_key"):
             return self._for_key(self._new_token(request.user, request), request.public_key)
@@ -270,7 +274,9 @@ class Change:
             raise _refused(f"the key of the tokens {token.id} is revoked: use a new one")
         if (known := self._table.get(TOKEN, token.id)) is not None:
             if (known.user, known.sha256) != (token.user, token.sha256):
-                raise _refused(f"this key signs tokens of user {known.user}: use another for {token.user}")
+                raise _refused(
+                    f"this key signs the tokens of user {known.user}: use another key for {token.user}"
+                )
             token.created_ms, token.description = known.created_ms, token.description or known.description
             token.expires_ms = (
                 known.expires_ms and token.expires_ms and max(known.expires_ms, token.expires_ms)
@@ -283,7 +289,7 @@ class Change:
         token, device = existing(self._table, TOKEN, request.id), request.device
         if not token.signs:
             if device not in ("", token.device):
-                raise _invalid("device", f"token {token.id} is not that of {device[:80]!r}")
+                raise _invalid("device", f"token {token.id} does not belong to {device[:80]!r}")
             self.rows[TOKEN + token.id] = b""
         elif bool(device) == request.all_devices:
             raise _refused(f"many devices share the id {token.id}: give --device NAME or --all-devices")
@@ -330,7 +336,7 @@ def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:
     if not request.earlier_than:
         return pb.Revocation(key=_checked_key(request.key))
     if request.key:
-        raise _invalid("earlier_than", "stands in place of key: give one of them")
+        raise _invalid("earlier_than", "cannot be combined with key: give only one of them")
     if (size := len(request.earlier_than)) > CERTIFICATE_BYTES_MAX:
         raise _invalid("earlier_than", f"may have {CERTIFICATE_BYTES_MAX} bytes, has {size}")
     try:

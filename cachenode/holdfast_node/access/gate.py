@@ -1,7 +1,7 @@
-"""Looks up the identity and rights of callers in this node's copy of the access table.
+"""Looks up the identity and permissions of callers in this node's copy of the access table.
 
 Invariants:
-- A node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
+- A node that may be in a cluster with access control, and has no copy, serves nobody until it gets one.
 - While the copy is in doubt, calls and events wait: see `Gate.settled`.
 
 node/access_sync.py keeps the copy current. requests/caller.py finds out who is calling.
@@ -66,7 +66,7 @@ class Claim(NamedTuple):
 
 
 def _is_genuine(token: SignedToken) -> bool:
-    """It needs no table, so a connection pays for it once, and not again when rights change."""
+    """It needs no table, so a connection pays for it once, and not again when permissions change."""
     from cryptography.exceptions import InvalidSignature  # only nodes that see such a token load it
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -101,13 +101,13 @@ class Gate:
     """See the module docstring.
 
     Attributes:
-        enabled: rights are on.
-        revoked: the certificates that are shut out, also while rights are off.
+        enabled: access control is on.
+        revoked: the certificates that are shut out, even while access control is off.
         revoked_version: the latest version that may have added one of them; 0: none.
         is_active: operations need a look at the gate at all.
         heard_at: when the placement leader last confirmed the table, in monotonic seconds.
         sure_until: the copy is in doubt from this monotonic time on, unless `trust_until` is called again.
-        listeners: called when rights may have changed, also by time.
+        listeners: called when permissions may have changed, also by time.
         version_of: the version that the node with this proof uses; None: this node cannot learn it.
     """
 
@@ -209,7 +209,7 @@ class Gate:
     # ---- callers ----
 
     def identify(self, claim: Claim) -> Identity:
-        """Who this is. While rights are off, everybody may do everything."""
+        """Who this is. While access control is off, everybody may do everything."""
         found = self._identities.get(claim)
         if found is None or found.until <= system.wall():
             if len(self._identities) >= REMEMBERED_MAX:
@@ -249,7 +249,8 @@ class Gate:
             )
         else:
             problem = (
-                f"the certificate of {name} is not that of a user: use an API token, or ask an administrator"
+                f"the certificate of {name} does not belong to a user: use an API token, or ask an"
+                " administrator"
             )
         return Identity(name, None, problem)
 
@@ -262,7 +263,7 @@ class Gate:
         name = user.name if name == ANONYMOUS else name
         if rights := self.table.device_rights_of(user):
             return Identity(name, Grants(device, rights), device=device)
-        problem = f"user {name} of device {device!r} lacks the permission device: ask an administrator"
+        problem = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
         return Identity(name, None, problem, device=device)
 
     def _is_shown(self, token: pb.ApiToken, claim: Claim) -> bool:
@@ -298,23 +299,27 @@ class Gate:
         return self.restore is not None and bool(self.restore.whole_cluster)
 
     def closed(self, namespace: str, caller: str = "", *, for_backup: bool = False) -> HoldfastError | None:
-        """Why this node does not serve the namespace at present, whatever the caller's rights.
+        """Why this node does not serve the namespace at present, whatever the caller's permissions.
 
-        The rights of the local administrator are in no table, so they need no confirmation.
+        The permissions of the local administrator are in no table, so they need no confirmation.
         """
         if self.awaits_restore:
-            return error(Reason.STOPPED, "the cluster serves when `holdfast backup restore` has finished")
+            return error(
+                Reason.STOPPED, "the cluster is unavailable until `holdfast backup restore` has finished"
+            )
         if self.restore is not None and namespace in (
             self.restore.staged if for_backup else self.restore.namespaces
         ):
             return error(
-                Reason.STOPPED, f"namespace {namespace} serves when `holdfast backup restore` has finished"
+                Reason.STOPPED,
+                f"namespace {namespace} is unavailable until `holdfast backup restore` has finished",
             )
         limit_ms = 0 if caller == LOCAL else self.settings_of(namespace).refuse_after_ms
         if limit_ms and self.enabled and 1000 * (system.monotonic() - self.heard_at) > limit_ms:
             message = (
-                f"this node cannot confirm the rights to {namespace}: it does not hear the placement leader."
-                " Until the placement group has a majority again, only admin.sock serves this namespace"
+                f"this node cannot confirm the permissions for {namespace}, because it has no contact with"
+                " the placement leader. Until the placement group has a majority again, only admin.sock"
+                " serves this namespace"
             )
             return error(Reason.NO_QUORUM, message)
         return None
@@ -340,7 +345,7 @@ class Gate:
         closed = "the cluster" if self.awaits_restore else self.restore and ", ".join(self.restore.namespaces)
         found = (
             self.is_stale
-            and f"the placement leader is not heard: rights stay at version {self.table.version}",
+            and f"no contact with the placement leader: permissions stay at version {self.table.version}",
             closed and f"closed until `holdfast backup restore` has finished or is aborted: {closed}",
             self.audit is not None and self.audit.problem,
         )

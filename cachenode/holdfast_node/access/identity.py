@@ -55,7 +55,7 @@ class Holder(NamedTuple):
     Attributes:
         name: of a user, or NODE, or ANONYMOUS. JOINING: it would be a node, but no member fits.
         problem: why it is neither a user nor a node, to follow "the certificate".
-        is_shut_out: nothing is served to it, whether rights are on or off, and whatever token it has. A
+        is_shut_out: nothing is served to it, with or without access control, and whatever token it has. A
             JOINING one may still ask for its id.
         device: the one that it names. If `name` is ANONYMOUS, its user is the one that covers this name.
     """
@@ -158,7 +158,9 @@ def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
     if any(covers(certificate.hosts, address) for address in addresses):
         return Holder(NODE)
     if not addresses:
-        problem = f"is that of node {max(ids)}, which is not a member of the cluster: use that of a client"
+        problem = (
+            f"belongs to node {max(ids)}, which is not a member of the cluster: use a client certificate"
+        )
         return Holder(JOINING, problem, is_shut_out=True)
     hosts = " or ".join(sorted({repr(host_of(address)) for address in addresses})[:3])
     return Holder(JOINING, f"is not valid for {hosts}, the host that the node advertises: issue one for it")

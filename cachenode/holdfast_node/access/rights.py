@@ -1,8 +1,8 @@
 """What one caller may do, in the form in which it is checked for every operation.
 
-Rights are about keys, also in hashed namespaces. A range must lie within one granted prefix.
+Permissions are about keys, also in hashed namespaces. A range must lie within one granted prefix.
 
-A job runs with the rights of a worker. So only the administrators of a namespace may write the keys of its
+A job runs with a worker's permissions. So only the administrators of a namespace may write the keys of its
 jobs. No role can grant that to others.
 """
 
@@ -93,7 +93,7 @@ def keys_of(op: Op, skip: int) -> KeyRange:
 
 
 class Grants:
-    """All rights of one caller, with its name filled in. device: the document that DEVICE gives it."""
+    """A caller's permissions, with its name filled in. device: the document that DEVICE gives it."""
 
     __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "rights")
 

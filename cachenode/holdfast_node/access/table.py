@@ -1,6 +1,6 @@
 """The access table: users, roles, tokens and their settings, as rows of bytes with one version.
 
-    enabled          present while rights are on
+    enabled          present while access control is on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
     revoked/KEY      holdfast.v1.Revocation, from feature level 4 on
     restore          holdfast.v1.Restore: the namespaces that are closed to clients

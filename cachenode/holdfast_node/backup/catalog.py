@@ -60,7 +60,7 @@ def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
 
 
 async def formed_for(call: Call, context: NodeContext) -> None:
-    """As `NodeContext.formed`, but the local administrator can save a node that has lost its rights."""
+    """As `NodeContext.formed`, but the local administrator can save a node that has lost its permissions."""
     if not (context.incarnation and call.caller.name == LOCAL):
         await context.formed()
 
@@ -166,7 +166,7 @@ class CatalogCalls:
                 raise error(Reason.CONDITION_FAILED, "this restore has ended", field="id")
             restore = leading.state.access.get(RESTORE) or pb.Restore()
             if left := sorted(set(restore.staged) - names):
-                message = f"a restore of {', '.join(left)} is unfinished: repeat it, or run"
+                message = f"a restore of {', '.join(left)} is unfinished: retry it, or run"
                 message += " `holdfast backup restore --abort`"
                 raise error(Reason.CONDITION_FAILED, message)
             for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
@@ -285,7 +285,7 @@ class CatalogCalls:
             paused = convert.policies(catalog.planning.paused, "catalog.planning")
             command = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
             await self._writer.leader.propose(leading, command, dry_run=False)
-        # After an interruption the founder can still repeat it, and no user has come before a revocation.
+        # After an interruption admin can still retry it, and no user has come before a revocation.
         last = {key: change.rows.pop(key) for key in t.FIRST_RIGHTS if key in change.rows}
         rows, size = {}, 0
         for key, row in sorted(change.rows.items()):

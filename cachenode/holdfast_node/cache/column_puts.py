@@ -1,7 +1,7 @@
 """Applies a PutMany column by column.
 
 `apply` changes keys, history and session table a column at a time, at a third of the cost of one put after
-the other. If a row meets a deadline, a repeat or the budget, runs.py applies all rows one by one.
+the other. If a row meets a deadline, a retry or the budget, runs.py applies all rows one by one.
 
 tests/property/test_short_writes.py checks that both ways give the same results, events, counts and digest.
 """

@@ -128,7 +128,7 @@ class Op(NamedTuple):
         kind: GET .. MIRROR_STEP.
         key: b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
         not_after: writes: the stamp, ms, after which the write must not take effect.
-        check: writes: CRC-32 of the operation's bytes. It distinguishes a repeat from a reused sequence.
+        check: writes: CRC-32 of the operation's bytes. It distinguishes a retry from a reused sequence.
         value, ttl_ms: PUT, COMPARE_AND_SET, INCREMENT, TOUCH; ttl 0: does not expire.
         if_revision: NO_REVISION, or the revision that the key must have (0: absent). Also that of
             CompareAndSet.

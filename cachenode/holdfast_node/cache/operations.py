@@ -9,7 +9,7 @@ Invariants:
 - If a step of a transaction is refused, the whole transaction is.
 - The keys that an operation names are expired first if they are due.
 
-state.py handles repeats and deadlines of operations; encoding/operations.py validates them.
+state.py handles retries and deadlines of operations; encoding/operations.py validates them.
 """
 
 from __future__ import annotations

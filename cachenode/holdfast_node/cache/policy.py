@@ -56,7 +56,7 @@ LIMIT_FIELDS: Final = ("limits.bytes", "limits.keys")
 
 
 class Consumer(NamedTuple):
-    """Somebody for whom each shard of a namespace keeps a queue of changes.
+    """Somebody for whom each shard of a namespace keeps a change queue.
 
     Attributes:
         id: never reused. Only `bytes_max`, and `copy_number` with `copies`, may change under one id.
@@ -134,7 +134,7 @@ class Mirror(NamedTuple):
         if self.role == Role.PROMOTING:
             return (
                 f"the namespace is a mirror of {self.peer}, and is being promoted. If that was interrupted,"
-                " repeat `holdfast mirror promote`"
+                " run `holdfast mirror promote` again"
             )
         if self.role == Role.LEASED:
             return (
@@ -143,7 +143,7 @@ class Mirror(NamedTuple):
             )
         if self.role == Role.SUPERSEDED:
             return f"the namespace has a successor: use the primary, {self.peer}"
-        return "the namespace's part in a mirror is just changing: see `holdfast mirror status`"
+        return "the namespace's mirror role is changing right now: see `holdfast mirror status`"
 
     def message(self) -> types_pb2.Mirror | None:
         return types_pb2.Mirror(**self._asdict()) if self.role else None
@@ -223,7 +223,7 @@ class MemoryBound(NamedTuple):
         budget_bytes, history_bytes: as in Policy; None: no bound.
         is_paused: writes wait, because a node has no memory for more entries until it has taken a snapshot.
         why: the budget is bounded, for callers.
-        queue_bytes: for each queue of changes; None: no bound.
+        queue_bytes: for each change queue; None: no bound.
         why_no_growth: too many disks are full for any write that adds something; for callers.
         is_by_disk: a disk bounds the budget of a shard that evicts, and not memory.
     """

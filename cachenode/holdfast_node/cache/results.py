@@ -54,7 +54,7 @@ class QueueFigures(NamedTuple):
     copying_shards: int = 0
 
     def plus(self, other: QueueFigures) -> QueueFigures:
-        """The figures of the shards of both."""
+        """The statistics of the shards of both."""
         return QueueFigures(
             self.consumer,
             self.keys + other.keys,

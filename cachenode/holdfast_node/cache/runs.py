@@ -1,4 +1,4 @@
-"""Applies the writes of one run, each at most once: the records of its session recognise repeated ones.
+"""Applies the writes of one run, each at most once: the records of its session recognise retried ones.
 
 Entries of plain puts take short_puts.py instead. For the others, `_apply_in_order` has one loop for the puts
 and compare-and-sets that succeed and need no eviction. It repeats what the general path does for them
@@ -152,7 +152,7 @@ def _apply_in_order(  # noqa: C901, PLR0912 - calls would cost more than the wor
 
 
 def _apply_once(space: Content, sessions: Sessions, session: Session, op: Op | DecodeError) -> OpResult:
-    """Applies a write of a session: a repeated write gets its recorded result."""
+    """Applies a write of a session: a retried write gets its recorded result."""
     if isinstance(op, DecodeError) or op.kind == MIRROR_STEP:  # a step may be applied twice
         return _apply_without_session(space, op)
     stamp_ms = space.stamp_ms

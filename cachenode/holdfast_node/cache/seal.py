@@ -127,7 +127,7 @@ class SealState:
         self.max_aborted_plan = max_aborted_plan
 
     def seal(self, seal: Seal, position: tuple[int, int]) -> str:
-        """Applies a Seal. Repeating it changes nothing.
+        """Applies a Seal. Retrying it changes nothing.
 
         position: index and term of the entry.
         """

@@ -13,7 +13,7 @@ Invariants:
 In the session of a user's idempotency keys, each attempt has a not_after of its own. There a record is kept
 for a fixed time, which outlasts all attempts. A jump of the clocks does not count towards it.
 
-Writes with an empty session id have no records: a repeat would take effect again.
+Writes with an empty session id have no records: a retry would take effect again.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def _step_count(records: Iterable[Applied]) -> int:
 
 
 def not_kept(revision: int) -> OpResult:
-    """The answer to a repeated write whose values are no longer kept."""
+    """The answer to a retried write whose values are no longer kept."""
     return OpResult(
         int(Reason.PREVIOUS_NOT_KEPT),
         revision,
@@ -165,7 +165,7 @@ class Session:
         return self.applied
 
     def answer(self, op: Op, stamp_ms: int) -> OpResult | None:
-        """The answer to a repeated operation; None: the operation is new."""
+        """The answer to a retried operation; None: the operation is new."""
         if op.sequence < self.mark:
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),

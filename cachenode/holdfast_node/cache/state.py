@@ -577,7 +577,7 @@ class State:
     def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:
         """The initial state of a group that a recovery makes from this one, and the steps that fill it.
 
-        Its keys of [start, end) have `revision`, and it has no history. A repeated write is still recognised.
+        Its keys of [start, end) have `revision`, and it has no history. A retried write is still recognised.
         """
         new = State(self.policy)
         new._sessions = self._sessions.shared_copy()

@@ -28,7 +28,7 @@ def split_address(key: str, address: str) -> tuple[str, int]:
         if not address.startswith(f"[{host}]"):
             raise ConfigError(key, f"{address!r}: write an IPv6 address in brackets, [{host}]:{port}")
     elif not _NAME.fullmatch(host):
-        raise ConfigError(key, f"{address!r} is not HOST:PORT: {host!r} is no host name or IP address")
+        raise ConfigError(key, f"{address!r} is not HOST:PORT: {host!r} is not a host name or IP address")
     return host, int(port)
 
 
@@ -49,8 +49,8 @@ def check_reachable(key: str, address: str) -> None:
     if is_wildcard(address):
         raise ConfigError(
             key,
-            f"nobody can connect to {address}: give the name or address under which others reach the node."
-            " Only `address` and `http_address` may name all interfaces",
+            f"{address} is not an address that others can connect to: give the name or address at which"
+            " others reach the node. Only `address` and `http_address` may name all interfaces",
         )
 
 

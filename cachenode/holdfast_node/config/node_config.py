@@ -82,7 +82,7 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True)
 class AuditConfig:
-    """The table [audit]. always: administrative calls are recorded also while rights are off."""
+    """The table [audit]. always: administrative calls are recorded even while access control is off."""
 
     file: Path
     always: bool
@@ -169,7 +169,7 @@ class Config:
 
     @property
     def admits_strangers(self) -> bool:
-        """Whether other machines can connect without a certificate. Then only rights keep them out."""
+        """Whether other machines can connect without a certificate. Only access control then stops them."""
         if self.tls is None or self.tls.mode != "require":
             return bool(self.exposed())
         return not (
@@ -368,7 +368,9 @@ def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Prob
             raise ConfigError("address", "is required with `seeds`: where this node will serve, HOST:PORT")
     for key in ("node", "join", "init", "restore", *LISTS):
         if raw.get(key) if key in LISTS else top[key]:
-            message = "does not go with `seeds`: remove it. `holdfast cluster init` founds the cluster"
+            message = (
+                "cannot be combined with `seeds`: remove it. `holdfast cluster init` bootstraps the cluster"
+            )
             problems.add(ConfigError(key, message))
 
 
@@ -427,7 +429,7 @@ def _web_hosts(text: str, problems: Problems) -> tuple[str, ...]:
     for name in names:
         if not re.fullmatch(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*", name):
             advice = "write cache.example.com or *.example.com, without scheme and port"
-            problems.add(ConfigError("web.hosts", f"{name!r} is no host name: {advice}"))
+            problems.add(ConfigError("web.hosts", f"{name!r} is not a host name: {advice}"))
     return names
 
 

@@ -43,23 +43,31 @@ SETTINGS: tuple[Setting, ...] = (
         "cluster_id",
         str,
         "",
-        "Name of the cluster. A data directory of another cluster is refused. Required, except with `join`.",
+        "Name of the cluster. The node refuses a data directory that belongs to another cluster. Required"
+        " unless you set `join`.",
     ),
     Setting(
         "seeds",
         str,
         "",
-        "gRPC addresses of the cluster's hosts, separated by commas; the same on all. An empty node joins"
-        " through them under a new id, or waits for `holdfast cluster init`. It takes the place of node,"
-        " join, init, nodes and namespaces.",
+        "Comma-separated gRPC addresses of the cluster's hosts. Use the same list on every host. An empty"
+        " node joins the cluster through them and gets a new id, or waits until `holdfast cluster init`"
+        " bootstraps it. Replaces `node`, `join`, `init`, `nodes` and `namespaces`.",
     ),
-    Setting("node", int, 0, "Id of this node, one of nodes[].id. Not with `seeds` or `join`.", 0, 65_535),
+    Setting(
+        "node",
+        int,
+        0,
+        "Id of this node, which must be one of nodes[].id. Not allowed with `seeds` or `join`.",
+        0,
+        65_535,
+    ),
     Setting(
         "join",
         str,
         "",
-        "gRPC address of any node of the cluster to join, HOST:PORT. The cluster then provides cluster_id,"
-        " node, nodes and namespaces.",
+        "gRPC address (HOST:PORT) of any node in the cluster that this node should join. The cluster then"
+        " provides `cluster_id`, `node`, `nodes` and `namespaces`.",
     ),
     Setting(
         "weight",
@@ -74,28 +82,31 @@ SETTINGS: tuple[Setting, ...] = (
         "address",
         str,
         "",
-        "Listen address of the main port, HOST:PORT: for gRPC, and with `web.mode` for the console and JSON."
-        " [::]:PORT is all interfaces. 0.0.0.0:PORT is all those of IPv4, and of IPv6 only the loopback"
-        " address. Default: nodes[].address of this node.",
+        "Listen address of the main port, HOST:PORT. It serves gRPC and, depending on `web.mode`, the"
+        " console and JSON. [::]:PORT listens on all interfaces. 0.0.0.0:PORT listens on all IPv4 interfaces"
+        " and on the IPv6 loopback address. Default: nodes[].address of this node.",
     ),
     Setting(
         "peer_port",
         int,
         0,
-        "Port for the other nodes, on the host of `address`. Default: nodes[].peer_port of this node, or"
-        " the gRPC port + 10000.",
+        "Port for traffic between nodes, on the host of `address`. Default: nodes[].peer_port of this node,"
+        " or the gRPC port + 10000.",
         0,
         65_535,
     ),
     Setting(
-        "direct", bool, True, "Whether to offer the Python SDK the direct path, which is faster than gRPC."
+        "direct",
+        bool,
+        True,
+        "Whether to offer the Python SDK the direct path, a plain TCP protocol that is faster than gRPC.",
     ),
     Setting(
         "device_port",
         int,
         0,
-        "A second gRPC port, for the service Devices alone. It pings rarely, and other callers do not"
-        " wait behind the fleet on it. Default: none.",
+        "A second gRPC port that serves only the service Devices. It sends keepalive pings rarely, and keeps"
+        " other callers from waiting behind the fleet. Default: none.",
         0,
         65_535,
     ),
@@ -103,8 +114,8 @@ SETTINGS: tuple[Setting, ...] = (
         "direct_port",
         int,
         0,
-        "A further port on the host of `address`, which clients are told to use for the direct path. Default:"
-        " the gRPC port.",
+        "A separate port for the direct path, on the host of `address`. The node tells clients to use it."
+        " Default: the gRPC port.",
         0,
         65_535,
     ),
@@ -112,8 +123,8 @@ SETTINGS: tuple[Setting, ...] = (
         "shared_port",
         int,
         0,
-        "A further port for gRPC and JSON, on which all `processes` of the host listen. Each connection goes"
-        " to one of them. It is never advertised. Default: none.",
+        "An extra port for gRPC and JSON that all `processes` of the host share, so that connections are"
+        " spread over them. It is never advertised to clients. Default: none.",
         0,
         65_535,
     ),
@@ -121,9 +132,9 @@ SETTINGS: tuple[Setting, ...] = (
         "processes",
         int,
         1,
-        "How many nodes run on this host, each on one core. The further ones join the first, use the ports"
-        " that follow its ports, and keep their data in folders of its data directory. auto: as many as fit"
-        " the cores and the memory at the first start.",
+        "Number of nodes to run on this host, each using one core. The additional nodes join the first one,"
+        " use the ports after its ports, and keep their data in subfolders of its data directory. `auto`"
+        " chooses as many as the cores and memory allow at the first start.",
         1,
         64,
         choices=("auto",),
@@ -132,8 +143,9 @@ SETTINGS: tuple[Setting, ...] = (
         "advertise",
         str,
         "",
-        "Address under which others reach this node, HOST:PORT, if it differs from the listen address,"
-        " for example behind a port forwarder. Listed nodes use nodes[].address. Default: address.",
+        "Address at which others reach this node, HOST:PORT. Set it if that differs from the listen address,"
+        " for example behind a port forwarder. Nodes listed in [[nodes]] use nodes[].address instead."
+        " Default: `address`.",
     ),
     Setting(
         "http_address",
@@ -148,7 +160,8 @@ SETTINGS: tuple[Setting, ...] = (
         "initial_level",
         int,
         LEVEL_MAX,
-        "Feature level of a new cluster; used only with `init`. Lower it to keep older releases usable.",
+        "Feature level of a new cluster, used only with `init`. Lower it if the cluster must be able to run"
+        " older releases.",
         0,
         LEVEL_MAX,
     ),
@@ -156,15 +169,15 @@ SETTINGS: tuple[Setting, ...] = (
         "insecure",
         bool,
         False,
-        "Whether to permit plaintext with other machines. Anyone who reaches the node can read and change"
-        " everything.",
+        "Whether to allow plaintext connections with other machines. Anyone who can reach the node can then"
+        " read and change everything.",
     ),
     Setting(
         "connections_max",
         int,
         100_000,
-        "Maximum number of connections of clients, over all ports; fewer if the limit for open files requires"
-        " it. Further ones are closed.",
+        "Maximum number of client connections over all ports. The node accepts fewer if its limit on open"
+        " files requires that. Connections beyond the maximum are closed.",
         16,
         10_000_000,
     ),
@@ -172,8 +185,8 @@ SETTINGS: tuple[Setting, ...] = (
         "memory_limit_bytes",
         int,
         0,
-        "The most memory that the node may use; with `processes`, each of them. The limits of its control"
-        " group, its process and its machine always apply as well. Default: only those.",
+        "Maximum memory of the node or, with `processes`, of each node. The limits of its cgroup, its"
+        " process and its machine always apply too. Default: only those limits.",
         NODE_MEMORY_BYTES_MIN,
         1 << 50,
         unit="bytes",
@@ -182,8 +195,8 @@ SETTINGS: tuple[Setting, ...] = (
         "compare_interval_ms",
         int,
         60_000,
-        "Least time between two comparisons of the replicas of a group that this node leads. Large data is"
-        " compared less often. 0: never.",
+        "Minimum interval between consistency checks of the replicas of a group that this node leads. Large"
+        " groups are checked less often. 0 disables the checks.",
         0,
         3_600_000,
         unit="ms",
@@ -192,8 +205,8 @@ SETTINGS: tuple[Setting, ...] = (
         "slow_ms",
         int,
         100,
-        "Operations that take at least this long are listed by `holdfast cluster slow` and the console."
-        " 0: none are.",
+        "Threshold of the slow operation log: `holdfast cluster slow` and the console list operations that"
+        " take at least this long. 0 disables the log.",
         0,
         600_000,
         unit="ms",
@@ -202,101 +215,124 @@ SETTINGS: tuple[Setting, ...] = (
         "restore",
         bool,
         False,
-        "As `init`, but the new cluster serves only after `holdfast backup restore`. Set it on all nodes.",
+        "Like `init`, but the new cluster serves clients only after `holdfast backup restore`. Set it on all"
+        " nodes.",
     ),
     Setting(
         "join_token",
         str,
         "",
-        "API token of an administrator, to join a cluster with rights that asks for no client certificates.",
+        "An administrator's API token. The node needs it to join a cluster that has access control enabled"
+        " and does not require client certificates.",
     ),
     Setting("log_level", str, "info", "Minimum severity of log lines.", choices=LOG_LEVELS),
     Setting("log_format", str, "text", "Format of log lines.", choices=("text", "json")),
     Setting(
-        "tls.cert_file", str, "", "Certificate of this node (PEM), then any intermediates. Turns TLS on."
+        "tls.cert_file",
+        str,
+        "",
+        "Certificate of this node (PEM), followed by any intermediates. Setting it enables TLS.",
     ),
-    Setting("tls.key_file", str, "", "Its private key (PEM), without a password."),
-    Setting("tls.ca_file", str, "", "The authorities (PEM) that sign the certificates of nodes and clients."),
+    Setting("tls.key_file", str, "", "Private key of that certificate (PEM), without a password."),
+    Setting("tls.ca_file", str, "", "CA certificates (PEM) that sign the certificates of nodes and clients."),
     Setting(
         "tls.client_ca_file",
         str,
         "",
-        "The authorities (PEM) of clients, if they have their own. They cannot issue nodes, and those of"
-        " tls.ca_file then issue only nodes.",
+        "Separate CA certificates (PEM) for clients. If this is set, these CAs are trusted only for clients,"
+        " and the CAs in tls.ca_file only for nodes.",
     ),
     Setting(
         "tls.mode",
         str,
         "require",
-        "For moving a running cluster to TLS: allow also accepts plaintext and uses it to dial other nodes;"
-        " prefer also accepts plaintext.",
+        "Lets you migrate a running cluster to TLS. `allow` accepts both TLS and plaintext, and connects to"
+        " other nodes in plaintext. `prefer` accepts both, and connects with TLS. `require` uses only TLS.",
         choices=("allow", "prefer", "require"),
     ),
     Setting(
         "tls.require_client_cert",
         bool,
         True,
-        "Whether clients, browsers included, need a certificate of these authorities. Turn rights on before"
-        " you turn it off: otherwise anyone can read and change everything.",
+        "Whether clients, including browsers, must present a certificate from a trusted CA (mTLS). Enable"
+        " access control before you turn this off, or anyone can read and change everything.",
     ),
     Setting(
         "tls.node_names",
         str,
         "holdfast-node,holdfast-node-{node}",
-        "Common names or DNS names that make a certificate that of a node, separated by commas. `*` matches"
-        " anything, `{node}` the id of the node.",
+        "Comma-separated common names or DNS names that identify a certificate as a node's. `*` matches"
+        " anything, and `{node}` matches the node's id.",
     ),
     Setting(
         "tls.connection_age_ms",
         int,
         86_400_000,
-        "Age at which a client's connection is ended, so that its certificate is checked again.",
+        "Maximum age of a client connection. The node then closes it, so that the client's certificate is"
+        " checked again.",
         1000,
         20 * 86_400_000,
         unit="ms",
     ),
-    Setting("auth.open_metrics", bool, True, "With rights on: whether /metrics needs no token of a monitor."),
-    Setting("auth.open_health", bool, True, "With rights on: whether the gRPC health service needs no user."),
-    Setting("auth.open_reflection", bool, False, "With rights on: whether gRPC reflection needs no user."),
+    Setting(
+        "auth.open_metrics",
+        bool,
+        True,
+        "Whether /metrics can be read without a monitor's API token while access control is enabled.",
+    ),
+    Setting(
+        "auth.open_health",
+        bool,
+        True,
+        "Whether the gRPC health service works without authentication while access control is enabled.",
+    ),
+    Setting(
+        "auth.open_reflection",
+        bool,
+        False,
+        "Whether gRPC reflection works without authentication while access control is enabled.",
+    ),
     Setting(
         "web.mode",
         str,
         "auto",
-        "Whether the main port serves the console and JSON over HTTP. auto: only while rights are on, and"
-        " only to callers with an API token. on: to all who may use gRPC.",
+        "Whether the main port serves the console and JSON over HTTP. `auto` serves them only while access"
+        " control is enabled, and only to callers with an API token. `on` serves everyone who may use gRPC.",
         choices=("auto", "on", "off"),
     ),
     Setting(
         "web.hosts",
         str,
         "",
-        "Host names under which HTTP requests may reach the node, separated by commas; `*.` stands for"
-        " one label. IP addresses, localhost, and the names in its address and certificate always work.",
+        "Comma-separated host names that HTTP requests may use to reach the node. `*.` matches one label. IP"
+        " addresses, localhost, and the names in the node's address and certificate are always allowed.",
     ),
     Setting(
         "audit.file",
         str,
         "",
-        "The audit log. If it is set, administrative calls are recorded also while rights are off. Default:"
-        " audit.jsonl in the data directory.",
+        "Path of the audit log. If you set it, administrative calls are recorded even while access control"
+        " is disabled. Default: audit.jsonl in the data directory.",
     ),
     Setting(
         "audit.when_full",
         str,
         "continue",
-        "What happens to calls that must be recorded while the audit log cannot be written.",
+        "Whether calls that must be audited continue or are refused while the audit log cannot be written.",
         choices=("continue", "refuse"),
     ),
     Setting(
         "audit.file_bytes_max",
         int,
         64 * MIB,
-        "Size at which the file is renamed to FILE.1.",
+        "Size at which the audit log is rotated, by renaming it to FILE.1.",
         4096,
         MIB * MIB,
         unit="bytes",
     ),
-    Setting("audit.files_max", int, 8, "How many files are kept. The oldest is deleted.", 2, 10_000),
+    Setting(
+        "audit.files_max", int, 8, "Number of audit log files to keep. The oldest is deleted.", 2, 10_000
+    ),
     Setting("raft.election_min_ms", int, 300, "Minimum election timeout.", 50, 60_000, unit="ms"),
     Setting("raft.election_max_ms", int, 600, "Maximum election timeout.", 100, 120_000, unit="ms"),
     Setting(
@@ -320,23 +356,28 @@ SETTINGS: tuple[Setting, ...] = (
         unit="bytes",
     ),
     Setting("nodes[].id", int, None, "Id of the node. Never reused within a cluster.", 1, 65_535),
-    Setting("nodes[].address", str, None, "Its gRPC address, HOST:PORT."),
+    Setting("nodes[].address", str, None, "The node's gRPC address, HOST:PORT."),
     Setting(
         "nodes[].http",
         str,
         "",
-        "Its address for probes and metrics, HOST:PORT. Default: the one that it reports.",
+        "The node's address for probes and metrics, HOST:PORT. Default: the address that the node reports.",
     ),
     Setting(
-        "nodes[].peer_port", int, 0, "Its port for other nodes. Default: its gRPC port + 10000.", 0, 65_535
+        "nodes[].peer_port",
+        int,
+        0,
+        "The node's port for traffic between nodes. Default: its gRPC port + 10000.",
+        0,
+        65_535,
     ),
-    Setting("nodes[].zone", str, "", "Its failure domain."),
-    Setting("namespaces[].name", str, None, "Name, [a-z0-9._-], at most 64 characters."),
+    Setting("nodes[].zone", str, "", "The node's failure domain."),
+    Setting("namespaces[].name", str, None, "Name of the namespace: at most 64 characters of [a-z0-9._-]."),
     Setting(
         "namespaces[].budget_bytes",
         int,
         256 * MIB,
-        "Maximum size of a shard. A key counts as length of key + length of value + 64.",
+        "Maximum size of each shard. A key counts as its length + the length of its value + 64 bytes.",
         MIB,
         MIB * MIB,
         unit="bytes",
@@ -345,21 +386,21 @@ SETTINGS: tuple[Setting, ...] = (
         "namespaces[].eviction",
         str,
         "clock",
-        "The policy by which a full shard evicts keys, or noevict to refuse writes. A cluster that starts"
-        " below feature level 4 uses clock in place of the other policies.",
+        "Eviction policy of a full shard, or `noevict` to refuse writes instead. A cluster that starts below"
+        " feature level 4 uses `clock` in place of the other policies.",
         choices=("clock", "noevict", *POLICIES),
     ),
     Setting(
         "namespaces[].strict_ttl",
         bool,
         False,
-        "Whether no read returns a key that has expired by the clock of the replica.",
+        "If true, a read never returns a key that has expired according to the answering replica's clock.",
     ),
     Setting(
         "namespaces[].leases",
         bool,
         False,
-        "Whether leaders serve linearizable reads by a lease, which is faster but depends on clocks.",
+        "Whether leaders serve linearizable reads under a read lease, which is faster but depends on clocks.",
     ),
     *(
         Setting(
@@ -372,18 +413,19 @@ SETTINGS: tuple[Setting, ...] = (
             unit="bytes" if name.startswith("bytes") else "",
         )
         for name, text in (
-            ("bytes", "Size of the keys of all shards together. It takes the place of budget_bytes."),
-            ("keys", "Number of keys of all shards together."),
-            ("operations_per_s", "Operations a second in the cluster."),
-            ("bytes_per_s", "Bytes a second in the cluster."),
-            ("watches", "Open watches in the cluster."),
+            ("bytes", "Quota on the total size of the keys in all shards. It replaces budget_bytes."),
+            ("keys", "Quota on the total number of keys in all shards."),
+            ("operations_per_s", "Rate limit for the whole cluster, in operations per second."),
+            ("bytes_per_s", "Rate limit for the whole cluster, in bytes per second."),
+            ("watches", "Maximum number of open watches in the whole cluster."),
         )
     ),
     Setting(
         "namespaces[].splits",
         list,
         (),
-        "Keys at which the namespace is cut into shards, ascending. Write 'base64:...' for binary keys.",
+        "Keys at which the namespace is split into shards, in ascending order. Write 'base64:...' for binary"
+        " keys.",
     ),
 )
 

@@ -1,6 +1,6 @@
 """Handles the writes that the retry policy of a gRPC client sends again by itself, with the same bytes.
 
-Invariant: such a repeat is served only if it cannot count twice. Any other write tells the policy not to
+Invariant: such a retry is served only if it cannot count twice. Any other write tells the policy not to
 retry, so that its caller sees the first error.
 """
 
@@ -19,11 +19,11 @@ from holdfast_node.rpc import errors
 
 METHODS: Final = frozenset(("Update", "Sync", "Delete", "Import"))
 ASSUMED_WAIT_MS: Final = 45_000
-"""A repeat does not say how old its first attempt is. The policy of service_config.json ends after 10 s."""
+"""A retry does not say how old its first attempt is. The policy of service_config.json ends after 10 s."""
 
 
 def _lacking_field(request: Any) -> str:
-    """What the request would need to be safe to repeat; empty: nothing."""
+    """What the request would need to be safe to retry; empty: nothing."""
     match request:
         case pb.DevicesDeleteRequest():
             return "" if request.created_ms else "created_ms"
@@ -37,9 +37,12 @@ def _lacking_field(request: Any) -> str:
 
 
 def accept(request: Any) -> None:
-    """Makes a repeat look like one that its caller has declared. Raises INVALID if it is not safe."""
+    """Makes a retry look like one that its caller has declared. Raises INVALID if it is not safe."""
     if field := _lacking_field(request):
-        why = "the gRPC client repeats this write by itself, and an earlier attempt may have taken effect"
+        why = (
+            "the gRPC client is retrying this write automatically, and an earlier attempt may have taken"
+            " effect"
+        )
         raise messages.invalid(field, f"is needed: {why}").under(Outcome.UNKNOWN)
     if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest) and request.request_id:
         request.waited_ms, request.first_attempt = max(request.waited_ms, ASSUMED_WAIT_MS), False

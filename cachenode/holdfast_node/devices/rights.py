@@ -1,4 +1,4 @@
-"""Who may call which method: a right on the key of a document, or DEVICE for the caller's own."""
+"""Who may call which method: a permission on the key of a document, or DEVICE for the caller's own."""
 
 from __future__ import annotations
 

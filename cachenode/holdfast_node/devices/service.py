@@ -110,7 +110,9 @@ class DevicesService:
             raise error(Reason.STOPPED, "the node is shutting down")
         level = context.feature_level
         if level < DEVICES_LEVEL or (level < DEVICE_CREDENTIALS_LEVEL and is_device and caller.device):
-            raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+            raise messages.invalid(
+                "method", "needs a finished upgrade: `holdfast cluster upgrade` explains how"
+            )
         space = self._core.namespaces.get(namespace)
         if space is not None and space.eviction.evicts:
             raise messages.invalid(
@@ -121,7 +123,7 @@ class DevicesService:
         return is_device
 
     def _clear(self, call: Call, method: str, request: Any) -> bool:
-        """As `_check`, but only the rights. They are checked again if they change during the call."""
+        """As `_check`, but only the permissions. They are checked again if they change during the call."""
         check = partial(authorize, call.caller, request.namespace, method, request)
         is_device = self._context.gate.is_active and check()
         call.clearance = call.caller.passed(check)
@@ -180,9 +182,9 @@ class DevicesService:
             self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
 
     async def _serve(self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket) -> None:
-        """Ends by the call's deadline, also if its client has gone."""
+        """Ends by the call's deadline, even if its client has gone."""
         try:
-            # Again, because a right may have been revoked while the call waited.
+            # Again, because a permission may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
             is_device = self._clear(call, method, request)
             store = self.store(namespace, call)
@@ -211,7 +213,7 @@ class DevicesService:
             queue.leave(ticket)
 
     def store(self, namespace: str, call: Call) -> ClusterStore:
-        """The keys of a namespace, for a call whose rights have been checked."""
+        """The keys of a namespace, for a call whose permissions have been checked."""
         context, space = self._context, self._core.namespaces.get(namespace)
         seals = context.feature_level >= VERSIONS_LEVEL
         home = home_of(namespace, space.home if space else 0, context.incarnation, seals)
@@ -247,7 +249,9 @@ class DevicesService:
             queue.leave(ticket)  # one device must not hold up the next batch
             if self._behind_locks >= BEHIND_LOCKS_MAX:
                 raise error(
-                    Reason.BUSY, "too many calls write this device", retry_after_ms=random.randint(200, 1000)
+                    Reason.BUSY,
+                    "too many calls are writing to this device",
+                    retry_after_ms=random.randint(200, 1000),
                 )
         lock.calls += 1
         self._behind_locks += must_wait

@@ -59,7 +59,7 @@ class Shared(NamedTuple):
 
 
 class ClusterStore:
-    """The rights of the caller must have been checked."""
+    """The permissions of the caller must have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
         self._context, self._gateway, self._read, self._schemas, self._large, self._scanning, self._runs = (
@@ -100,7 +100,7 @@ class ClusterStore:
         except TimeoutError:
             now = self._context.now()
             self._context.slow.add_wait(self._namespace, "device", "DEADLINE", self._answered_at, now)
-            raise error(Reason.DEADLINE, "the deadline passed while other calls came first") from None
+            raise error(Reason.DEADLINE, "the deadline passed while the call waited behind others") from None
 
     async def make_way(self, size_bytes: int) -> None:
         """Call before working on this much JSON. A batch of large calls in a row would cause elections."""

@@ -250,7 +250,7 @@ class EvictionDriver:
         self._review_at = now + REVIEW_EVERY if self._adopt_at == _NEVER else now
 
     def evict(self, now: float) -> None:
-        """Evicts without a write. Also while keys are being adopted: writes may wait for the room."""
+        """Evicts without a write. Even while keys are being adopted: writes may wait for the room."""
         if (evictor := self._evictor) is None:
             self._tasks.propose(EVICT, encode_evict, now)
             return

@@ -4,8 +4,8 @@ A job names its namespace, and a name can be used again. Three rules keep the tw
 - A namespace is not deleted while one of its jobs has not ended. Those that have ended are deleted with it.
 - That check can race with the start of a job, and is skipped while jobs cannot be read. So the jobs that a
   name still has are deleted before it is created or restored again.
-- That is skipped too if jobs cannot be read and rights are off. So a job that could continue in another
-  namespace stores the `home` of its own (`Job.home`), and does nothing in any other.
+- That is skipped too if jobs cannot be read and access control is off. So a job that could continue in
+  another namespace stores the `home` of its own (`Job.home`), and does nothing in any other.
 """
 
 from __future__ import annotations

@@ -2,10 +2,10 @@
 
 Invariants:
 - A role is replaced only if it is still the one that the call has seen.
-- A call succeeds only after every shard has applied the role. A repeat continues where a call has stopped.
+- A call succeeds only after every shard has applied the role. A retry continues where a call has stopped.
 - A role that refuses writes is also confirmed by its epoch. A shard may still have it from an earlier time,
   and a leader that knows only the role in between would accept writes.
-- A namespace becomes a mirror only after the last check. So a repeat that finds that role can skip them.
+- A namespace becomes a mirror only after the last check. So a retry that finds that role can skip them.
 """
 
 from __future__ import annotations

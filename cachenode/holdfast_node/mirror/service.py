@@ -121,7 +121,7 @@ class MirrorsService:
         if mirror.is_broken:
             why = "was restored or recovered, so it lacks changes that were confirmed"
         elif mirror.source != source:
-            why = f"follows another consumer at {mirror.peer} than that of this page"
+            why = f"follows a consumer at {mirror.peer} that this page does not come from"
         else:
             return mirror
         message = f"the mirror {namespace} {why}: it needs a new copy, or a promotion"

@@ -3,7 +3,7 @@
 - Alive: the process answers. Where a restart helps, it ends by itself (stopped_replicas.py, memory.py,
   disk_watch.py).
 - Ready: the node serves all of its replicas. Each has a leader confirmed by a majority and has applied its
-  log. Only the placement group may lack a majority, if the node has shards and knows the rights.
+  log. Only the placement group may lack a majority, if the node has shards and knows the permissions.
 
 A node without a quorum, or one that still loads its data, is alive but not ready; a restart would not help. A
 node without replicas is ready once its cluster has contacted it.
@@ -110,7 +110,7 @@ def assess(facts: NodeFacts) -> Health:
             problems.append(f"shard/{replica.group} is still applying its log")
     if facts.doubts_rights:
         ready = False
-        problems.append("calls wait until the placement leader has confirmed this node's rights")
+        problems.append("calls wait until the placement leader has confirmed this node's permissions")
     if not facts.replicas and not facts.in_cluster:
         ready = False
         problems.append("the node has no shards, and its cluster has not contacted it yet")

@@ -55,29 +55,33 @@ METRICS: tuple[Described, ...] = (
     ),
     Described("holdfast_call_seconds", "histogram", ("method",), "Duration of unary calls."),
     Described("holdfast_streams", "gauge", (), "Open Cache.Stream calls."),
-    Described("holdfast_direct_streams", "gauge", (), "Those of the open streams that use the direct path."),
-    Described("holdfast_direct_frames", "counter", (), "Those of the frames that came by the direct path."),
+    Described(
+        "holdfast_direct_streams", "gauge", (), "Open streams that use the direct path instead of gRPC."
+    ),
+    Described(
+        "holdfast_direct_frames", "counter", (), "Frames received over the direct path instead of gRPC."
+    ),
     Described("holdfast_watches", "gauge", (), "Open watches."),
-    Described("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered."),
+    Described("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered yet."),
     Described("holdfast_in_flight_operations", "gauge", (), "Operations received that have no result yet."),
     Described("holdfast_forwarded", "counter", (), "Unary calls forwarded to another node."),
     Described(
         "holdfast_namespace_operations",
         "counter",
         ("namespace", "kind"),
-        "Operations that shards on this node have carried out, by kind: read, write.",
+        "Operations that shards on this node have executed, by kind: read, write.",
     ),
     Described(
         "holdfast_namespace_operation_seconds",
         "histogram",
         ("namespace", "kind"),
-        "Time from the arrival of an operation at the node that serves it to its result.",
+        "Latency of an operation, from its arrival at the node that serves it to its result.",
     ),
     Described(
         "holdfast_namespace_traffic_bytes",
         "counter",
         ("namespace", "kind"),
-        "Bytes of the results of reads, and of the requests of writes.",
+        "Bytes of read results and of write requests, by kind.",
     ),
     Described("holdfast_namespace_hits", "counter", ("namespace",), "Gets that found their key."),
     Described("holdfast_namespace_misses", "counter", ("namespace",), "Gets that found no key."),
@@ -85,7 +89,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_namespace_lease_reads",
         "counter",
         ("namespace",),
-        "Reads that this node served by a lease, without asking a majority.",
+        "Reads that this node served under a read lease, without asking a quorum.",
     ),
     Described(
         "holdfast_namespace_evictions",
@@ -103,14 +107,17 @@ METRICS: tuple[Described, ...] = (
         "holdfast_namespace_refusals",
         "counter",
         ("namespace", "reason", "limit"),
-        "Operations of this node's clients that failed, by reason and by the limit that was reached, if any.",
+        "Failed operations of this node's clients, by reason and by the quota or rate limit reached, if any.",
     ),
-    Described("holdfast_namespace_shards", "gauge", ("namespace",), "Its shards in the whole cluster."),
+    Described(
+        "holdfast_namespace_shards", "gauge", ("namespace",), "Shards of the namespace in the whole cluster."
+    ),
     Described(
         "holdfast_namespace_led_shards",
         "gauge",
         ("namespace",),
-        "Those that this node leads. At 0, it has no samples of the namespace's size, budget and queues.",
+        "Shards of the namespace that this node leads. While this is 0, the node exports no series for the"
+        " namespace's size, budget and change queues.",
     ),
     Described("holdfast_namespace_keys", "gauge", ("namespace",), "Keys of the shards that this node leads."),
     Described(
@@ -132,50 +139,56 @@ METRICS: tuple[Described, ...] = (
         "holdfast_mirror_age_seconds",
         "gauge",
         ("namespace",),
-        "How far the shards of a mirror that this node leads may be behind. +Inf: a copy is not complete.",
+        "Upper bound on the replication lag of the mirror's shards that this node leads. +Inf while a copy"
+        " is incomplete.",
     ),
     Described(
         "holdfast_namespace_limit",
         "gauge",
         ("namespace", "limit"),
-        "A limit for the whole cluster: bytes, keys, operations_per_s, bytes_per_s, watches. Absent: none.",
+        "The namespace's cluster-wide limit on bytes, keys, operations_per_s, bytes_per_s or watches. Absent"
+        " if the limit is not set.",
     ),
-    Described("holdfast_namespace_watches", "gauge", ("namespace",), "Watches that clients have open here."),
+    Described(
+        "holdfast_namespace_watches", "gauge", ("namespace",), "Watches that clients have open on this node."
+    ),
     Described(
         "holdfast_queue_keys",
         "gauge",
         ("namespace", "consumer"),
-        "Changes that wait for the consumer, in the shards that this node leads.",
+        "Changes queued for the consumer, in the shards that this node leads.",
     ),
     Described(
         "holdfast_queue_bytes",
         "gauge",
         ("namespace", "consumer"),
-        "The size of its waiting and refused changes there.",
+        "Size of the consumer's queued and refused changes, in the shards that this node leads.",
     ),
     Described(
         "holdfast_queue_refused_keys",
         "gauge",
         ("namespace", "consumer"),
-        "Changes that it has refused there. They are set aside.",
+        "Changes that the consumer has refused (dead letters), in the shards that this node leads.",
     ),
     Described(
         "holdfast_queue_oldest_seconds",
         "gauge",
         ("namespace", "consumer"),
-        "No change has waited longer there. It may be too high by two rounds of the consumer.",
+        "Upper bound on the age of the oldest queued change, in the shards that this node leads. It can be"
+        " too high by the time that the consumer needs for two rounds over all shards.",
     ),
     Described(
         "holdfast_queue_fullness",
         "gauge",
         ("namespace", "consumer"),
-        "Of its fullest queue there. At 1, writes are refused or the consumer starts over.",
+        "Fill ratio of the consumer's fullest queue among the shards that this node leads. At 1, writes are"
+        " refused or the consumer starts over.",
     ),
     Described(
         "holdfast_queue_uncopied_keys",
         "gauge",
         ("namespace", "consumer"),
-        "Keys there that its first copy has not reached.",
+        "Keys that the consumer's initial copy has not reached yet, in the shards that this node leads.",
     ),
     Described("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
     Described(
@@ -186,7 +199,10 @@ METRICS: tuple[Described, ...] = (
     ),
     Described("holdfast_shard_budget_bytes", "gauge", ("shard",), "Maximum size of the shard."),
     Described(
-        "holdfast_shard_evicts", "gauge", ("shard",), "1 if it evicts at that size, 0 if it refuses writes."
+        "holdfast_shard_evicts",
+        "gauge",
+        ("shard",),
+        "1 if the shard evicts keys when it reaches its budget, 0 if it refuses writes.",
     ),
     Described("holdfast_shard_revision", "gauge", ("shard",), "Mutations the shard has applied."),
     Described("holdfast_shard_hits", "counter", ("shard",), "Gets that found their key, since start."),
@@ -203,7 +219,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_shard_quorum",
         "gauge",
         ("shard",),
-        "1 if a majority has confirmed the leader of the shard.",
+        "1 if a quorum has confirmed the leader of the shard.",
     ),
     Described("holdfast_shard_term", "gauge", ("shard",), "Raft term of the shard's group."),
     Described("holdfast_shard_leader_changes", "counter", ("shard",), "Changes of the leader since start."),
@@ -212,20 +228,22 @@ METRICS: tuple[Described, ...] = (
         "holdfast_shard_lag_entries",
         "gauge",
         ("shard",),
-        "Committed entries that this replica has not applied yet. Without a leader, absent in place of 0.",
+        "Committed entries that this replica has not applied yet. While there is no leader, it is absent"
+        " rather than 0.",
     ),
     Described(
         "holdfast_shard_staleness_seconds",
         "gauge",
         ("shard",),
-        "Upper bound of the age of this replica's state. Absent if unknown.",
+        "Upper bound on the age of this replica's state. Absent if unknown.",
     ),
     Described("holdfast_shard_log_bytes", "gauge", ("shard",), "Bytes of the group's log held in memory."),
     Described(
         "holdfast_replicas_compared_timestamp_seconds",
         "gauge",
         ("shard",),
-        "When this node last compared all replicas of the group. 0: it leads the group, and has not yet.",
+        "When this node last compared all replicas of the group. 0 if it leads the group but has not"
+        " compared them yet.",
     ),
     Described(
         "holdfast_replica_differs_at_index",
@@ -238,20 +256,21 @@ METRICS: tuple[Described, ...] = (
         "holdfast_placement_quorum",
         "gauge",
         (),
-        "1 while this node hears a leader of the placement group that has a majority.",
+        "1 while this node is in contact with a placement leader that has a quorum.",
     ),
     Described("holdfast_placement_replicas", "gauge", (), "Replicas of the placement group."),
     Described(
         "holdfast_placement_replicas_connected",
         "gauge",
         (),
-        "Those of them that are on this node or on a connected one.",
+        "Replicas of the placement group that are on this node or on a node connected to it.",
     ),
     Described(
         "holdfast_shards_short_of_replicas",
         "gauge",
         (),
-        "Shards of the cluster that have fewer replicas on its members than their namespace asks for.",
+        "Under-replicated shards: shards with fewer replicas on cluster members than their namespace"
+        " specifies.",
     ),
     Described("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
     Described(
@@ -264,100 +283,138 @@ METRICS: tuple[Described, ...] = (
         "holdfast_disk_fault",
         "gauge",
         (),
-        "1 while a write has not ended for 8 s, or the data directory is gone, replaced or read-only.",
+        "1 while a disk write has been hanging for 8 s, or the data directory is missing, replaced or"
+        " read-only.",
     ),
     Described(
-        "holdfast_disk_limit_bytes", "gauge", (), "The node's disk space: its files, and what is free."
+        "holdfast_disk_limit_bytes",
+        "gauge",
+        (),
+        "Disk space available to the node: the size of its files plus the free space.",
     ),
     Described(
         "holdfast_disk_needed_bytes",
         "gauge",
         (),
-        "Disk space that its WAL and snapshots need. At the limit, shards that never evict refuse to grow.",
+        "Disk space that the WAL and snapshots need. When it reaches holdfast_disk_limit_bytes, shards that"
+        " do not evict refuse to grow.",
     ),
     Described(
         "holdfast_backup_timestamp_seconds",
         "gauge",
         (),
-        "When the latest backup of the whole cluster finished. 0: this node knows of none.",
+        "When the latest backup of the whole cluster finished. 0 if this node knows of none.",
     ),
-    Described("holdfast_backup_partial_timestamp_seconds", "gauge", (), "The same for a backup with -n."),
-    Described("holdfast_jobs_running", "gauge", (), "Jobs in the phase running. One node reports them."),
+    Described(
+        "holdfast_backup_partial_timestamp_seconds",
+        "gauge",
+        (),
+        "When the latest backup of selected namespaces (-n) finished. 0 if this node knows of none.",
+    ),
+    Described(
+        "holdfast_jobs_running", "gauge", (), "Jobs in the phase `running`. Only one node exports this."
+    ),
     Described(
         "holdfast_job_unheld",
         "gauge",
         ("namespace", "name", "phase"),
-        "1 for each job that no worker holds, by phase: waiting, stopped, paused. One node reports them.",
+        "1 for each job that no worker holds, by phase: waiting, stopped, paused. Only one node exports"
+        " this.",
     ),
     Described(
         "holdfast_rollout_aborted",
         "gauge",
         ("namespace", "name"),
-        "1 for each rollout that has aborted by itself, until `rollout undo` or `abort`. One node reports.",
+        "1 for each rollout that has aborted automatically, until you run `rollout undo` or `rollout abort`."
+        " Only one node exports this.",
     ),
     Described("holdfast_uptime_seconds", "gauge", (), "Time since this process started."),
-    Described("holdfast_restarts", "counter", (), "Starts of the node after its first. It survives them."),
+    Described(
+        "holdfast_restarts",
+        "counter",
+        (),
+        "Restarts of the node since its first start. The count persists across restarts.",
+    ),
     Described("holdfast_recent_crashes", "gauge", (), "Crashes of the node in the last hour."),
     Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
     Described(
         "holdfast_memory_limit_bytes",
         "gauge",
         (),
-        "The nearest memory limit: of the setting, the process, a control group or the machine.",
+        "The tightest memory limit, whether it comes from the configuration, the process, a cgroup or the"
+        " machine.",
     ),
     Described(
         "holdfast_memory_used_bytes",
         "gauge",
         (),
-        "Memory that counts towards this limit, without cached files.",
+        "Memory that counts towards holdfast_memory_limit_bytes, excluding cached files.",
     ),
     Described(
-        "holdfast_memory_resident_bytes", "gauge", (), "Resident memory of the process, without files."
+        "holdfast_memory_resident_bytes",
+        "gauge",
+        (),
+        "Resident memory of the process, excluding mapped files.",
     ),
     Described(
-        "holdfast_memory_keys_bytes", "gauge", (), "Estimated memory of the keys of all replicas here."
+        "holdfast_memory_keys_bytes",
+        "gauge",
+        (),
+        "Estimated memory used by the keys of all replicas on this node.",
     ),
     Described(
         "holdfast_memory_keys_limit_bytes",
         "gauge",
         (),
-        "Memory that these keys may take. At it, caches evict although their budgets have room.",
+        "Memory available for keys on this node. Once it is used up, caches evict even if their budgets have"
+        " room.",
     ),
     Described(
         "holdfast_memory_full",
         "gauge",
         (),
-        "1 if shards that never evict refuse to grow because of this node.",
+        "1 if shards that do not evict refuse to grow because this node's memory is full.",
     ),
     Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
     Described(
         "holdfast_insecure",
         "gauge",
         (),
-        "1 if other machines can use this node in plaintext, or without a certificate while rights are off.",
+        "1 if other machines can use this node in plaintext, or without a certificate while access control"
+        " is disabled.",
     ),
     Described(
         "holdfast_tls_expiry_timestamp_seconds",
         "gauge",
         (),
-        "When the certificate in use, its CA or that of the clients expires. Absent without TLS.",
+        "The earliest expiry of the node's certificate, its CA and the client CA. Absent without TLS.",
     ),
     Described(
         "holdfast_tls_reload_failed",
         "gauge",
         (),
-        "1 while the certificate files cannot be used, so that earlier ones are. Absent without TLS.",
+        "1 while the certificate files are unusable, so that the node keeps using the previous ones. Absent"
+        " without TLS.",
     ),
-    Described("holdfast_auth_enabled", "gauge", (), "1 while rights are on. Absent until the node knows."),
     Described(
-        "holdfast_auth_stale", "gauge", (), "1 while rights are on and revocations do not reach this node."
+        "holdfast_auth_enabled",
+        "gauge",
+        (),
+        "1 while access control is enabled. Absent until the node knows.",
+    ),
+    Described(
+        "holdfast_auth_stale",
+        "gauge",
+        (),
+        "1 while access control is enabled and revocations are not reaching this node.",
     ),
     Described(
         "holdfast_token_expiry_timestamp_seconds",
         "gauge",
         ("of",),
-        "When the first token of `devices` or of `users` expires, among those made or last extended for 30"
-        " days or more. An expired one counts for another day. Absent while rights are off.",
+        "The earliest expiry among the API tokens of `devices` or of `users` that were created or last"
+        " extended for 30 days or more. An expired token still counts for one day. Absent while access"
+        " control is disabled.",
     ),
     Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
     Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
@@ -372,7 +429,8 @@ METRICS: tuple[Described, ...] = (
         "holdfast_clock_offset_seconds",
         "gauge",
         (),
-        "Difference of this node's wall clock from the median of all nodes. Absent while it hears no other.",
+        "Offset of this node's wall clock from the median of all nodes. Absent while it has no contact with"
+        " another node.",
     ),
     Described(
         "holdfast_loop_stall_seconds",
@@ -506,7 +564,7 @@ class Metrics:
         yield generate_latest(_Families(*batch))
 
     def _families(self) -> Iterator[Metric | None]:
-        """None: the end of a step that has collected figures."""
+        """None: the end of a step that has collected statistics."""
         yield from self._counters()
         yield from self._histograms()
         yield from self._namespaces()

@@ -1,6 +1,6 @@
 """What this node has done for each namespace, since it started or the namespace was created.
 
-Every event is counted on one node, so the sum over all nodes is the figure of the cluster:
+Every event is counted on one node, so the sum over all nodes is the cluster's total:
 - an operation, with its bytes, its latency and its hit or miss, where a shard has answered it;
 - a refusal where the client receives it, which for a forwarded call is the node that the client asked;
 - an eviction or expiry on the leader that has proposed its entry.

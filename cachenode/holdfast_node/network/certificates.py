@@ -119,9 +119,9 @@ class NodeCertificates:
         if cause := self._tried[1]:
             raise CredentialsError(
                 "cert",
-                f"gRPC, which nodes and the SDK use, cannot connect with {name} ({cause}): it needs CAs with"
-                " keys of RSA, P-256 or P-384, signatures with SHA-2, no name constraint on IP addresses, and"
-                " no expired certificate in the file",
+                f"gRPC, which nodes use to call each other, cannot connect with {name} ({cause}): it needs"
+                " CAs with keys of RSA, P-256 or P-384, signatures with SHA-2, no name constraint on IP"
+                " addresses, and no expired certificate in the file",
             )
 
     async def follow_files(self, changed: Callable[[], None]) -> None:

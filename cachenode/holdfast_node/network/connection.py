@@ -166,7 +166,7 @@ class Connection(asyncio.BufferedProtocol):
             self.direct.receive(first)
         elif first[:3].isalpha() and port.serves_web:
             self.http1 = Http1Connection(self, self._transport, port)
-            # It may answer at once, so it must know now whether that response is its last.
+            # It may answer immediately, so it must know now whether that response is its last.
             self.http1.framing.is_leaving = self._is_leaving or self.credentials.holder.is_shut_out
             self._discarded_bytes_max = DISCARDED_UPLOAD_BYTES_MAX
             self.http1.receive(first)

@@ -180,7 +180,7 @@ class GrpcCall(Call, Divisible):
 
     def evict(self) -> None:
         """Refuses the call, because the node has no memory for its request."""
-        message = "the node holds as many bytes of requests as it can: retry, with fewer at a time"
+        message = "the node has no memory for more requests: retry, with fewer at a time"
         self.refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
     def refuse(self, problem: HoldfastError) -> None:
@@ -418,7 +418,7 @@ class GrpcCall(Call, Divisible):
             self.stalled_checks += not is_held_up
             if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
                 seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
-                message = f"the rest of the request has not come for {seconds:g} s"
+                message = f"the rest of the request has not arrived for {seconds:g} s"
                 self.refuse(error(Reason.DEADLINE, message))
 
     def on_close(self) -> None:

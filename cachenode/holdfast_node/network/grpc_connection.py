@@ -86,7 +86,7 @@ class GrpcConnection:
         self.held_bytes = self.streaming = 0
         self._socket = socket
         self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False
-        # The latest caller. Only who it is is kept: its rights are looked up for each call.
+        # The latest caller. Only who it is is kept: its permissions are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
         self._repeated: dict[bytes | None, _Checked] = {}  # by path

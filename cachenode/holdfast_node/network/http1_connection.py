@@ -186,7 +186,7 @@ class Http1Connection:
         elif self.framing.unread:
             self._head_checks += 1
             if self._head_checks > limits.REQUEST_CHECKS_MAX:
-                self._reject(408, error(Reason.DEADLINE, "the head of the request has not come in time"))
+                self._reject(408, error(Reason.DEADLINE, "the head of the request did not arrive in time"))
         else:
             self._idle_checks += 1
             if self._idle_checks > IDLE_CHECKS_MAX:

@@ -52,7 +52,7 @@ def _announced_bytes(request: Request) -> int:
 
 
 def _no_memory() -> HoldfastError:
-    message = "the node holds as many bytes of requests as it can: retry, with fewer at a time"
+    message = "the node has no memory for more requests: retry, with fewer at a time"
     return error(Reason.BUSY, message, retry_after_ms=500)
 
 
@@ -254,7 +254,7 @@ class HttpExchange:
         if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
             seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
             self.refuse(
-                408, error(Reason.DEADLINE, f"the rest of the request has not come for {seconds:g} s")
+                408, error(Reason.DEADLINE, f"the rest of the request has not arrived for {seconds:g} s")
             )
         elif self._upload_checks > limits.UPLOAD_CHECKS_MAX:
             seconds = limits.UPLOAD_CHECKS_MAX * limits.CHECK_S

@@ -246,7 +246,7 @@ class Server:
     def share_while(self, is_useful: Callable[[], bool]) -> None:
         """From now on takes part in `shared_port` only while this holds.
 
-        A node that reaches nobody learns no changes of the map and the rights, not even its own removal.
+        A node that reaches nobody learns no changes of the map and the permissions, not even its own removal.
         """
         if self._is_draining or self._shared_port is None or self._config.processes == 1:
             return

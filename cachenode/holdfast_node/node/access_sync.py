@@ -43,7 +43,7 @@ _NO_POLL = AccessPoll(0, 0, asked_us=1)
 
 
 def stored_table(directory: DataDirectory) -> AccessTable | None:
-    """The copy that the last run has stored. None: there may be rights, and they are not known."""
+    """The copy that the last run has stored. None: access control may be on, but is not known."""
     data = directory.saved_access()
     if data is None:
         return AccessTable() if directory.stored_level < ACCESS_LEVEL else None
@@ -51,7 +51,9 @@ def stored_table(directory: DataDirectory) -> AccessTable | None:
         found = node_messages.decode(zlib.decompress(data))  # zlib also checks a sum
         if isinstance(found, AccessUpdate):
             return AccessTable(found.version, found.rows)
-    log.warning("access.copy_damaged: this node serves when the placement leader has sent the rights again")
+    log.warning(
+        "access.copy_damaged: this node serves once the placement leader has sent the permissions again"
+    )
     return None
 
 
@@ -65,7 +67,7 @@ class AccessSync:
     """See the module docstring."""
 
     def __init__(self, core: NodeCore, gate: Gate, directory: DataDirectory, *, has_tls: bool) -> None:
-        """has_tls: without it, there are neither rights nor certificates to doubt."""
+        """has_tls: without it, there are no permissions or certificates to doubt."""
         self._core = core
         self._gate = gate
         self._directory = directory
@@ -97,7 +99,9 @@ class AccessSync:
             if self._gate.is_stale != was_stale and system.monotonic() > quiet_until:
                 was_stale = not was_stale
                 if was_stale:
-                    log.warning("access.stale: the placement leader is not heard; revocations do not arrive")
+                    log.warning(
+                        "access.stale: no contact with the placement leader, so revocations do not arrive"
+                    )
                 else:
                     log.info("access.current version=%d", self._version)
 
@@ -130,7 +134,8 @@ class AccessSync:
             self._patience_s -= asked_s
             if self._patience_s <= 0:
                 log.warning(
-                    "access.unconfirmed: no answer of the placement leader for %g s; serving by version %d",
+                    "access.unconfirmed: no answer from the placement leader for %g s; serving with"
+                    " permissions of version %d",
                     DOUBT_S, self._version,
                 )  # fmt: skip
                 self._has_given_up = True
@@ -184,7 +189,7 @@ class AccessSync:
             others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
             for node in {*core.addresses.placement, *others}:
                 core.send(node, poll)
-        elif core.epoch:  # the placement leader reports that there can be no rights yet
+        elif core.epoch:  # the placement leader reports that there can be no access control yet
             if not self._version:
                 self._gate.use(AccessTable())
             self._trust()

@@ -2,7 +2,7 @@
 
     LOCK             locked with flock while the process runs; contains its pid
     node.json        cluster, node, incarnation, the initial shards, whether their replicas were created;
-                     the format, which is the stored feature level + 1; how it was to found its cluster
+                     the format, which is the stored feature level + 1; how it was to bootstrap its cluster
     members.json     the incarnation of each other node, as first met
     access.table     this node's copy of users, roles and tokens
     recovery         the latest recovery in which this node took part, or by which it was given up
@@ -118,18 +118,18 @@ class RemovedError(DirectoryRefusedError):
 
 
 class ClusterExistsError(DirectoryRefusedError):
-    """This node was to found a cluster, but one of that name has had a node with its id."""
+    """This node was to bootstrap a cluster, but one of that name has had a node with its id."""
 
     def __init__(self, address: str, directory: DataDirectory) -> None:
         """address: of the node that proves it."""
         name, node, _ = directory.identity
         reset = "" if directory.is_new else f"run `holdfast node reset --data {directory.path}` and "
         super().__init__(
-            f"cluster {name!r} exists already: its node at {address} knows node {node} with another data"
-            " directory. This empty node stops, because it could found a second cluster of that name. If the"
-            " cluster has lost its majority for good, run `holdfast recover plan` on a surviving node. Then"
-            f" {reset}start this node with `seeds` in place of `node` and [[nodes]]. To replace the cluster"
-            " instead, stop all its nodes first"
+            f"cluster {name!r} already exists: its node at {address} knows node {node} with another data"
+            " directory. This empty node stops, because it could bootstrap a second cluster with that name."
+            " If the cluster has lost its majority for good, run `holdfast recover plan` on a surviving"
+            f" node. Then {reset}start this node with `seeds` in place of `node` and [[nodes]]. To replace"
+            " the cluster instead, stop all its nodes first"
         )
 
 
@@ -142,7 +142,7 @@ class Identity(NamedTuple):
 
 
 class Founding(NamedTuple):
-    """How a new node founds its cluster. It is stored, because a crash may come before it has done so."""
+    """How a new node bootstraps its cluster. It is stored, because a crash may come before it has done so."""
 
     for_restore: bool = False
     with_rights: bool = False
@@ -350,7 +350,7 @@ class DataDirectory:
             init: turn an empty directory into a new node.
             incarnation: of a new node; 0: a random one is made.
             level: the feature level of a new node.
-            founding: of a new node.
+            founding: how a new node bootstraps its cluster.
 
         Raises:
             DirectoryRefusedError: it cannot be used.

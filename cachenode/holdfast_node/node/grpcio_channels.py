@@ -1,6 +1,6 @@
 """A node's channels to other nodes. They are grpcio's, which a node can afford: it owns its process.
 
-grpcio looks names up itself, and repeats a failed lookup only after minutes. So a channel is also replaced
+grpcio looks names up itself, and retries a failed lookup only after minutes. So a channel is also replaced
 when it fails to reach a host name. While lookups are slow or fail, a channel that has to connect gets the
 last IP addresses in place of the name.
 

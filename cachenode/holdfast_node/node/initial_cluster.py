@@ -40,7 +40,7 @@ class InitialCluster:
 
 
 def as_founded(config: Config) -> Config:
-    """The configuration whose first map is the one that the cluster was founded with, or will be."""
+    """The configuration whose first map is the one that the cluster was bootstrapped with, or will be."""
     founding = DataDirectory.peek_founding(config.data_dir)
     addresses = addresses_to_spread_over(config) if founding is None else tuple(founding.spread_over)
     return replace(config, spread_over=addresses)

@@ -119,8 +119,8 @@ def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) ->
     kept = {node.incarnation: node.address for node in nodes if node.incarnation}
     if kept and incarnation not in kept:
         raise JoinRefusedError(
-            f"the node in {config.data_dir} is no member of the cluster of {config.join}. If it was removed,"
-            " run `holdfast node reset` on that directory, and it can join as a new node"
+            f"the node in {config.data_dir} is not a member of the cluster of {config.join}. If it was"
+            " removed, run `holdfast node reset` on that directory, and it can join as a new node"
         )
     return kept.get(incarnation, config.advertise)
 
@@ -187,7 +187,10 @@ async def _ask(
     except HoldfastError as problem:
         why = str(problem)
         if problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
-            why = "the cluster has rights: set HOLDFAST_JOIN_TOKEN to the token of an administrator"
+            why = (
+                "the cluster has access control enabled: set HOLDFAST_JOIN_TOKEN to an administrator's API"
+                " token"
+            )
         elif may_pass(problem.reason) and not config.seeds:
             why += ". If no node serves there, correct --join, or start that node first"
         raise JoinRefusedError(f"{refusal}: {why}") from None

@@ -1,9 +1,9 @@
-"""Measures how busy this node and its shards are. Placement balances and splits by these figures.
+"""Measures how busy this node and its shards are. Placement balances and splits by these statistics.
 
 A shard keeps the first key of each recent frame as a sample of its load, SAMPLES of them (shard/shard.py).
 From the samples come the key that halves the load, and a hot key: one that takes most of the load alone.
 
-What follows from the figures: placement/policies/planner.py.
+What follows from the statistics: placement/policies/planner.py.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ HOT_SHARE = 0.5
 """A key with more than this share of the samples is hot. No split spreads its load."""
 SAMPLES_MIN = 100
 REFRESH_EVERY = 2.0
-"""Seconds for which the figures of a shard are reused: finding its middle key visits all its buckets."""
+"""Seconds for which the statistics of a shard are reused: finding its middle key visits all its buckets."""
 CHANGE_SHARE = 0.1
 """The middle is found again sooner if the number or the size of the keys has changed by more than this."""
 

@@ -7,7 +7,7 @@ and without that node the new group may have no majority. The same can happen af
 So every node that holds the sealed state repeats one order until its replica is retired: copy the sealed
 group under the id that its Seal names. Replicas are retired when all new ones have snapshots of their own.
 
-Safe to repeat at any later time: a node that has the replica, or had it and removed it, ignores the order. A
+Safe to retry at any later time: a node that has the replica, or had it and removed it, ignores the order. A
 replica that is created too late belongs to a group that has ended or has applied everything that was decided.
 """
 

@@ -22,14 +22,14 @@ A plan ends its source groups and starts target groups with new ids. Its phases:
   Seal of the last one decides.
 - Move: one source, one target on other nodes. A copy becomes a target replica when it has followed the log up
   to the Seal.
-- Move of the placement group: as any move, except that its Seal changes the map and enters RETIRE at once.
-  The log that would record these steps ends with the Seal (group_handover.py).
+- Move of the placement group: as any move, except that its Seal changes the map and enters RETIRE
+  immediately. The log that would record these steps ends with the Seal (group_handover.py).
 
 A plan in PREPARE or SEAL can be cancelled: the leader of the last source proposes an Abort. If the log
 contains the Seal first, the plan continues in RETIRE. Otherwise the other source of a merge is released by an
 Unseal, and the plan is CANCELLED.
 
-Every step is safe to repeat, by this placement leader or the next one:
+Every step is safe to retry, by this placement leader or the next one:
 - Group and plan ids are never reused. A late order finds its work done, or its plan aborted, and changes
   nothing.
 - A source's log accepts either the Seal or the Abort of a plan, never both.

@@ -581,7 +581,7 @@ def _may_make_step_due(before: Report, report: Report) -> bool:
 
 
 def _conditions(report: Report) -> tuple[object, ...]:
-    """The part of a report that can make a step due. Changed figures alone cannot."""
+    """The part of a report that can make a step due. Changed statistics alone cannot."""
     return (
         report.epoch,
         tuple(map(_REPLICA_CONDITIONS, report.replicas)),

@@ -9,7 +9,7 @@ The plan of this move is in the state that the move replaces. So one log holds b
 4. The new group gets a leader, whose controller finishes RETIRE as for any plan. Until then, nodes with a
    sealed replica order the missing copies (node/placement_succession.py).
 
-Safe to repeat: a second Seal of the plan is accepted and changes nothing, and the new state is the same on
+Safe to retry: a second Seal of the plan is accepted and changes nothing, and the new state is the same on
 every node at any time.
 
 Invariants:

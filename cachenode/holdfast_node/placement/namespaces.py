@@ -150,7 +150,7 @@ def namespace_problem(namespace: Namespace) -> Refusal | None:
     if not NAMESPACE.match(name):
         return _invalid(
             "namespace.name",
-            f"{name[:80]!r} is no valid name: use 1..64 characters of [a-z0-9._-], first and last of"
+            f"{name[:80]!r} is not a valid name: use 1..64 characters of [a-z0-9._-], first and last of"
             " [a-z0-9]",
         )
     for field, (least, most) in _BOUNDS.items():
@@ -173,7 +173,7 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
     limits = wanted.pop("limits", {})
     if wanted.pop("if_mirror", found.mirror) != found.mirror:
-        message = f"another call has just changed the part that namespace {c.name} has in a mirror"
+        message = f"another call has just changed the mirror role of namespace {c.name}"
         return Refusal(Reason.CONDITION_FAILED, message, "role")
     consumers = _changed_consumers(
         found, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1

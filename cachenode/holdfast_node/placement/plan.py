@@ -52,7 +52,7 @@ class Plan(NamedTuple):
         namespace: of all its shards.
         sources: ordered by group id. They are sealed in this order, and the log of the last one decides.
         targets: in key order. Together they cover the same keys as the sources.
-        reason: who requested it, or the policy with its figures.
+        reason: who requested it, or the policy with its statistics.
         created_ms, ended_ms: wall clock of the placement leader; ended_ms 0: open.
         why_cancelled: for the operator; empty: not cancelled.
     """

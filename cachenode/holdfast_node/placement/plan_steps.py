@@ -5,7 +5,7 @@ when a Seal is applied there, and the plan can be dropped only when an Abort is 
 shows an applied Seal or Abort is proof, whichever replica sent it. A missing report proves nothing.
 
 Invariants:
-- Every step may be repeated, by this placement leader or the next one, at any time.
+- Every step may be retried, by this placement leader or the next one, at any time.
 - Sources are sealed in the order of their ids. A move is sealed only while every new replica has a copy on
   disk that is close behind the source, by a recent report.
 - The map changes only after the last source is known to have applied its Seal.

@@ -3,7 +3,7 @@
 Invariants:
 - A shape becomes a plan only if `shape_problem` accepts it in the state that the command is applied to. The
   proposer may have used an older state.
-- Phases change only in the order of plan.py. A repeated or late command changes nothing.
+- Phases change only in the order of plan.py. A retried or late command changes nothing.
 - Entering RETIRE replaces the sources by the targets and increases the epoch, in one step. For a plan over
   the placement group its Seal does this (group_handover.py), never an Advance.
 When a phase is due: plan_steps.py.

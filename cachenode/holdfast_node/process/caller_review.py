@@ -48,7 +48,7 @@ class CallerReview:
         return self._nodes_by_proof.get(proof, 0)
 
     def review_soon(self) -> None:
-        """Not at once: the driver may be in the middle of its turn."""
+        """Not immediately: the driver may be in the middle of its turn."""
         asyncio.get_running_loop().call_soon(self.review)
 
     def review(self) -> None:

@@ -4,8 +4,8 @@ It divides the disk (quotas/disk.py) in each round of memory_keeper.py, which se
 nodes and bounds the shards by it, as by memory. So deletes and snapshots always find room.
 
 A node is *out* if other files have suddenly taken what its keys need, or if its WAL has no more room
-(holdfast_raft/node/disk_room.py). A shard goes on without such nodes if the others are a majority. Otherwise
-it takes only writes that add nothing, so that their WALs last until the space is freed.
+(holdfast_raft/node/disk_room.py). A shard continues without such nodes if the others are a majority.
+Otherwise it takes only writes that add nothing, so that their WALs last until the space is freed.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class DiskKeeper:
         stored = self._stored.get(node, 0)
         if abs(report.keys_bytes_max - stored) > TOLERANCE * stored:
             self._stored[node] = report.keys_bytes_max
-            with contextlib.suppress(OSError):  # the disk may be full, and the older figure will do
+            with contextlib.suppress(OSError):  # the disk may be full, and the older value will do
                 self._store.write_by_node(DISK_LIMITS, self._stored)
 
     def check(self, shards: Sequence[ShardFootprints], silent: set[int], elapsed_s: float) -> DiskReport:

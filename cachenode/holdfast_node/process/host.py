@@ -69,7 +69,7 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
         if has_data or config.seeds or inbox.start.serves(1):
             inbox.start.ended(process, _status(child))
         else:  # without seeds, an empty node ends instead of waiting
-            text = "ended, and starts again: it cannot join before the cluster has a majority"
+            text = "ended, and is restarting: it cannot join before the cluster has a majority"
             inbox.start.take(process, Report(Stage.SIDELINED, text))
 
     async def keep_running(process: int) -> None:

@@ -1,7 +1,8 @@
-"""Introduces this process to its peers, and decides whether it may go on acting as its node.
+"""Introduces this process to its peers, and decides whether it may keep acting as its node.
 
 It may not if another process has its identity, if its data directory is an older copy, if it was removed or
-given up in a recovery, if it would bootstrap a second cluster, or if it takes plaintext while rights are on.
+given up in a recovery, if it would bootstrap a second cluster, or if it takes plaintext while access control
+is on.
 
 Invariant: no report of a peer replaces an earlier reason to stop, or stores anything after it.
 """
@@ -86,11 +87,11 @@ class IdentityRules:
         self._stopping.set()
 
     def check_tls(self, gate: Gate) -> None:
-        """Stops this process if rights are on and it takes plaintext, in which anybody could be a node."""
+        """Stops this process if access control is on and it takes plaintext: anybody could pose as a node."""
         if gate.enabled and self._config.tls_mode != "require":
             refusal = DirectoryRefusedError(
-                'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
-                " `holdfast auth disable` while this node runs with it"
+                'the cluster has access control enabled, which needs TLS with tls.mode "require" on every'
+                " node: set that mode, or run `holdfast auth disable` while this node still runs with it"
             )
             self.displace(refusal)
 

@@ -364,7 +364,7 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
     elif full is not None:
         node, report = full
         small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-        # The leader keeps its bound, so that the room which deletes make can be used at once.
+        # The leader keeps its bound, so that the room which deletes make can be used immediately.
         budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
         why = report.shortage(node)
     history = min([report.history_bytes_max for _, report in reports])

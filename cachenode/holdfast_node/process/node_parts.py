@@ -251,7 +251,7 @@ class NodeParts:
         return driver.is_connected(node) and driver.peers.silent_s(node) < patience_s
 
     def _open_gate(self) -> None:
-        """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
+        """Loads the permissions, and starts the audit log. Raises DirectoryRefusedError."""
         audit = AuditLog(self.config.audit, self.config.node)
         self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
         self._stack.callback(audit.close)

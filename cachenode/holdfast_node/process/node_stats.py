@@ -60,8 +60,9 @@ DISK_SHARE_MAX = 0.8
 """A node warns when its keys and its WAL need more than this of its disk space."""
 INSECURE = "insecure: this node accepts plaintext from other machines"
 OPEN = (
-    "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
-    " asks for no client certificate. Run `holdfast auth enable`, or set tls.require_client_cert = true"
+    "insecure: anyone who reaches this node can read and change everything, because access control is"
+    " disabled and it does not require a client certificate. Run `holdfast auth enable`, or set"
+    " tls.require_client_cert = true"
 )
 OPEN_RECOVERY = (
     "a recovery is unfinished, and the replicas that it has closed wait: run `holdfast recover plan`"
@@ -126,9 +127,11 @@ class NodeStats:
         return [OPEN_METRICS] if self._gate.is_off and not (found or self._config.open_metrics) else found
 
     def _log_openings(self) -> None:
-        """Logs when rights go off, and what strangers can do, whenever it begins."""
+        """Logs when access control is disabled, and what strangers can do, whenever it begins."""
         if self._had_rights and not self._gate.enabled:
-            log.warning("access.off: rights were turned off; every client that can connect may do everything")
+            log.warning(
+                "access.off: access control was disabled; every client that can connect may do everything"
+            )
         before, self._logged, self._had_rights = self._logged, self._openings(), self._gate.enabled
         for text in self._logged:
             if text not in before:

@@ -6,8 +6,8 @@
   which the others then join.
 
 Invariants (docs/design/setup.md):
-- Only the first seed founds, only when asked, and only after each seed has answered that it is empty.
-- With TLS, the first map turns rights on, also if it closes the cluster for a restore.
+- Only the first seed bootstraps, only when asked, and only after each seed has answered that it is empty.
+- With TLS, the first map enables access control, even if it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.
 - While a node joins, its port serves only the confirmation of its address, so it cannot found meanwhile.
 """
@@ -59,7 +59,7 @@ PAUSE_S: Final = 0.5
 """Between two rounds of questions to the seeds."""
 ANSWER_S: Final = 2.0
 FOUNDER: Final = "admin"
-"""The user whose certificate may found a cluster. That of a node may not."""
+"""The user whose certificate may bootstrap a cluster. A node's may not."""
 _ADVICE: Final = (
     ". If this node had data, mount its disk and restart it. For a new cluster, run `holdfast cluster init`"
 )
@@ -110,7 +110,11 @@ def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> No
         message = f"{config.advertise} has initial_level = {config.initial_level}, and this needs {level}"
         raise error(Reason.INVALID, f"{message}: remove that setting")
     if has_rights and config.tls is not None and not config.tls.require_client_cert:
-        until = "the restore has ended" if restore else "the cluster is founded and its administrator has one"
+        until = (
+            "the restore has ended"
+            if restore
+            else "the cluster is bootstrapped and its administrator has one"
+        )
         raise error(
             Reason.INVALID,
             f"{config.advertise} asks for no certificates, and a new cluster has no tokens yet: set"
@@ -126,7 +130,7 @@ class _Waiting:
         self.stages = Stages()
         self._config = config
         self._may_found = is_empty and config.advertise in config.seeds
-        # Also if clients need no certificate later: there are no tokens yet.
+        # Even if clients need no certificate later: there are no tokens yet.
         settings = config.tls and replace(config.tls, require_client_cert=True)
         self._port_config = replace(config, tls=settings, direct=False, shared_port=0, device_port=0)
         self._tls = NodeCertificates(self._port_config) if settings else None
@@ -194,7 +198,9 @@ class _Waiting:
             found = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
             advice = _ADVICE if self._may_found else ""
             if config.advertise not in config.seeds and not config.join:
-                advice = f". To found one, `seeds` must name this node as it advertises: {config.advertise}"
+                advice = (
+                    f". To bootstrap one, `seeds` must name this node as it advertises: {config.advertise}"
+                )
             self._report(f"no seed serves the cluster ({found}){advice}")
             return None
         await self._close_port()  # clients would otherwise prefer it to the members
@@ -288,10 +294,15 @@ class _Waiting:
         _check_can_protect(config, has_rights=has_rights, restore=request.restore)
         if not request.dry_run:
             if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
-                message = f"only the certificate of the user {FOUNDER} may found a cluster, or admin.sock"
+                message = (
+                    f"only the user {FOUNDER} may bootstrap a cluster, with its certificate or through"
+                    " admin.sock"
+                )
                 raise error(Reason.PERMISSION_DENIED, message)
             if config.advertise != config.seeds[0]:
-                raise error(Reason.INVALID, f"only the first seed founds the cluster: ask {config.seeds[0]}")
+                raise error(
+                    Reason.INVALID, f"only the first seed bootstraps the cluster: ask {config.seeds[0]}"
+                )
             await asyncio.gather(*(self._check_empty(seed, request.restore) for seed in config.seeds))
         if self._founded.done() or self._server is None:
             raise error(Reason.CONDITION_FAILED, f"cluster {config.cluster_id!r} exists already")

@@ -47,7 +47,7 @@ class Taken(NamedTuple):
 
 
 class Queues:
-    """See the module docstring. Its methods raise HoldfastError, and check no rights."""
+    """See the module docstring. Its methods raise HoldfastError, and check no permissions."""
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway) -> None:
         self._context, self._core, self._gateway = context, core, gateway
@@ -219,8 +219,8 @@ class Queues:
                 pass
         except HoldfastError as problem:
             message = (
-                f"consumer {consumer.name} exists, but some shards may not keep its changes yet: repeat"
-                f" the call ({problem.message})"
+                f"consumer {consumer.name} exists, but some shards may not keep its changes yet: retry the"
+                f" call ({problem.message})"
             )
             raise error(problem.reason, message, outcome=Outcome.UNKNOWN) from None
 

@@ -165,7 +165,7 @@ class ChangesService:
         receipt = await self._receipt("Confirm", namespace, request.renew or request.receipt, call)
         if request.renew:
             if not (receipt.lease_ms and receipt.confirm.reader):
-                raise messages.invalid("renew", "is of a page without a lease")
+                raise messages.invalid("renew", "belongs to a page that has no reader lease")
             receipt.confirm.lease_ms = receipt.lease_ms
         if request.discard and not receipt.confirm.refused:
             raise messages.invalid("discard", "is only for a page of refused changes")
@@ -180,9 +180,9 @@ class ChangesService:
             receipt = Receipt()
         page = receipt.confirm
         if not page.consumer or page.refusals:
-            raise messages.invalid("receipt", "is not that of a Take" if data else "is required")
+            raise messages.invalid("receipt", "was not returned by a Take" if data else "is required")
         if receipt.namespace != namespace:
-            why = f"is of namespace {receipt.namespace[:80]}, but the call is for {namespace}"
+            why = f"belongs to namespace {receipt.namespace[:80]}, but the call is for {namespace}"
             raise messages.invalid("receipt", why)
         self._check_incarnation(receipt.incarnation, "receipt")
         consumer = await self._queues.consumer(namespace, call, number=page.consumer)
@@ -214,7 +214,7 @@ class ChangesService:
             key = _key_of(each, f"{field}_text")
             place = self._place(receipt.namespace, field, key)
             if place not in span or (sums and crc32(key) not in sums):
-                why = f"{key[:80]!r} is not of the receipt's page. To send a key as text, use key_text"
+                why = f"{key[:80]!r} is not in the receipt's page. To send a key as text, use key_text"
                 raise messages.invalid(field, why)
             if not each.reason:
                 raise messages.invalid(f"refusals[{at}].reason", "is required")
@@ -252,8 +252,8 @@ class ChangesService:
                 return
             if (kind := job_kind_of(consumer)) or not grants.consumes(namespace):
                 right = "admin" if kind else "consume"
-                what = f"call {act}, which needs the right {right} on namespace {namespace}"
-                what += f" for a consumer that is named as that of a {kind} job" if kind else ""
+                what = f"call {act}, which needs the {right} permission on namespace {namespace}"
+                what += f" for a consumer that is named like a {kind} job's" if kind else ""
                 raise caller.denied(what, {"act": act, "namespace": namespace})
 
         check()
@@ -291,7 +291,10 @@ def _check_reader(request: pb.ChangesTakeRequest, consumer: Consumer) -> None:
     elif request.peek:
         raise messages.invalid("peek", "excludes reader")
     elif consumer.is_of_write_behind:
-        why = f"{consumer.name} is that of a job, whose table would lack what you confirm: create your own"
+        why = (
+            f"{consumer.name} belongs to a job, whose table would miss the changes that you confirm: create"
+            " your own consumer"
+        )
         raise messages.invalid("consumer", why)
 
 

@@ -1,4 +1,4 @@
-"""Waits for something to happen in a queue of changes, without polling.
+"""Waits for something to happen in a change queue, without polling.
 
 A waiter hangs on the replicas of this node and looks at their state after each entry. For a shard without a
 replica here, a node that has one does that.
@@ -187,8 +187,8 @@ class QueueWaits:
                 raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
             if verdict == "" and shard.state.has_missed(name, place, request.revision):
                 message = (
-                    f"consumer {name} may not have got the write: its queue was dropped, or began later, or"
-                    " many changes were discarded. Write the key again, and wait for that revision"
+                    f"consumer {name} may not have received the write: its queue was dropped, or began"
+                    " later, or many changes were discarded. Write the key again, and wait for that revision"
                 )
                 raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
         return [name for name in before if verdicts.get(name, "") is None]

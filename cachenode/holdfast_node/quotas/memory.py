@@ -46,8 +46,8 @@ def capacity(limit_bytes: int) -> int:
 def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
     """How far other processes may press the limit, which was `before_bytes` some seconds ago.
 
-    It falls at once to what the keys need, and slowly from there. Otherwise a short peak on the host of one
-    follower would empty the caches on all nodes.
+    It falls immediately to what the keys need, and slowly from there. Otherwise a short peak on the host of
+    one follower would empty the caches on all nodes.
     """
     ceiling = keys_bytes / KEPT_SHARE + min(COPIES_BYTES_MAX, keys_bytes / 2)
     needed = min(2 * ceiling + PROGRAM_BYTES, (ceiling + REST_BYTES) * 5 / 4)  # the inverse of `capacity`

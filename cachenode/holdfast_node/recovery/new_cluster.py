@@ -3,7 +3,7 @@
 Invariants:
 - Every counter jumps beyond what the lost nodes could have assigned, so no id is used twice.
 - No plan is open. The lost nodes remain only where a kept shard names them, as gone.
-- The rights are the newest that any survivor has.
+- The permissions are the newest that any survivor has.
 """
 
 from __future__ import annotations

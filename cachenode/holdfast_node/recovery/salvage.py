@@ -5,7 +5,7 @@ unfinished recovery that has closed every group. So the node neither votes nor s
 `holdfast recover` rebuilds each range from the best replica of any node, under a new incarnation.
 
 Invariants:
-- The recovery is durable before anything else changes. An interrupted run can be repeated.
+- The recovery is durable before anything else changes. An interrupted run can be retried.
 - The files as they were found stay in a folder of their own.
 - A directory without damage is refused.
 """

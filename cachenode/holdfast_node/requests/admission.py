@@ -90,7 +90,7 @@ def retry_after_ms(context: NodeContext) -> int:
 
 
 def _busy(wait_s: float) -> HoldfastError:
-    message = f"too many calls for devices are waiting: come back in {wait_s:.1f} s"
+    message = f"too many device calls are waiting: retry in {wait_s:.1f} s"
     return error(Reason.BUSY, message, retry_after_ms=int(1000 * wait_s))
 
 

@@ -103,7 +103,7 @@ class Answers:
     def take(self) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
         """The next response, the reply and number of operations of each of its parts, and about its size.
 
-        If it has parts, call `hold` at once, and `release` when it has been sent.
+        If it has parts, call `hold` immediately, and `release` when it has been sent.
         """
         has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
         if has_room and self._is_turn_of_small and self._replies:

@@ -7,8 +7,8 @@ In this order, a call is from:
 3. the local administrator, if it comes through the Unix socket in the data directory.
 4. the holder of its certificate: see access/identity.py.
 
-Invariant: rights are checked before anything else is looked up, so a refusal is the same whether or not the
-namespace or key exists.
+Invariant: permissions are checked before anything else is looked up, so a refusal is the same whether or not
+the namespace or key exists.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ _VERSION_DIGITS_MAX: Final = 20
 _NOBODY: Final = Claim()
 _BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")  # for the id of the cluster; it sees no shard
 _BEFORE_RESTORE: Final = (
-    "the cluster serves when `holdfast backup restore` has finished: until then only admin may call, by its"
-    " certificate or through admin.sock"
+    "the cluster is unavailable until `holdfast backup restore` has finished: until then only admin may"
+    " call, with its certificate or through admin.sock"
 )
 
 
@@ -62,7 +62,7 @@ class Credentials(NamedTuple):
 
 
 class Clearance(NamedTuple):
-    """A check that a caller has passed, by this version of the rights. It raises HoldfastError."""
+    """A check that a caller has passed, by this version of the permissions. It raises HoldfastError."""
 
     version: int
     check: Callable[[], object]
@@ -114,7 +114,7 @@ class Caller:
 
     @property
     def is_local(self) -> bool:
-        """Whether it has come through the Unix socket, whose rights are in no table."""
+        """Whether it has come through the Unix socket, whose permissions are in no table."""
         return self._credentials.is_local
 
     @property
@@ -153,7 +153,7 @@ class Caller:
         return other
 
     def check_forwarder(self) -> None:
-        """What this node cannot check again, the forwarding one must have checked by rights that are as new.
+        """If this node cannot check again, the forwarding node must have used equally new permissions.
 
         That is the work of a service, and the certificate if a node of release 0.3.0 or earlier forwards.
         """
@@ -167,7 +167,9 @@ class Caller:
         is_told = version.isdecimal() and len(version) <= _VERSION_DIGITS_MAX
         used = int(version) if is_told else gate.version_of(proof_of(self._credentials.node_secret or ""))
         if used is not None and used < needed:
-            message = f"the forwarding node has version {used} of the rights, not {needed}: try another node"
+            message = (
+                f"the forwarding node has version {used} of the permissions, not {needed}: try another node"
+            )
             raise error(Reason.STOPPED, message)
 
     def passed(self, check: Callable[[], object]) -> Clearance:
@@ -175,10 +177,10 @@ class Caller:
         return Clearance(self._gate.table.version, check)
 
     def cleared(self, namespace: str, clearance: Clearance | None) -> Caller:
-        """The same caller with a right to all keys, for a service that has made its own checks.
+        """The same caller with permission on all keys, for a service that has made its own checks.
 
         It is this node unless its name matters, so that the operations of many callers can share a batch.
-        A call can wait for long, so `check` repeats the service's checks once the rights have changed.
+        A call can wait for long, so `check` repeats the service's checks once the permissions have changed.
         """
         other = Caller(self._gate, self._credentials, self._is_proof)
         settings = self._gate.settings_of(namespace)
@@ -206,7 +208,7 @@ class Caller:
         return f"{self.vouched()} {self.evidence()}"
 
     def evidence(self) -> str:
-        """The version of the rights that this node checks by, and the keys of the certificate."""
+        """The version of the permissions that this node checks by, and the keys of the certificate."""
         return f"{self._gate.table.version} {self.claim.keys}".rstrip()
 
     def vouched(self) -> str:
@@ -222,14 +224,14 @@ class Caller:
         return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
     def batch_key(self, namespace: str) -> tuple[str, str, str]:
-        """Callers with the same key have the same rights and audit records. It begins with `vouched`."""
+        """Callers with the same key have the same permissions and audit records. It begins with `vouched`."""
         is_audited = self._gate.is_active and self._gate.settings_of(namespace).audit_writes
         return self.vouched(), self.claim.keys, self._credentials.peer if is_audited else ""
 
     # ---- checks ----
 
     def grants(self, act: str) -> Grants:
-        """Its rights. act: what it has asked for, for the audit log."""
+        """Its permissions. act: what it has asked for, for the audit log."""
         found = self._gate.identify(self.claim)
         if found.grants is None:
             if found.is_shut_out:
@@ -250,7 +252,7 @@ class Caller:
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """The recorded refusal of a known caller."""
         who = f"device {self.device!r}" if self.device else f"user {self.name}"
-        message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
+        message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows your permissions"
         return self._refused(Reason.PERMISSION_DENIED, message, fields)
 
     def refused_certificate(self, fields: dict[str, Any]) -> HoldfastError:
@@ -270,7 +272,7 @@ class Caller:
         return error(reason, message)
 
     def enter(self, namespace: str) -> KeyRights:
-        """Its rights in a namespace that is open to it."""
+        """Its permissions in a namespace that is open to it."""
         grants = self.grants("use keys")
         rights = (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
         if not any(rights):
@@ -293,7 +295,7 @@ class Caller:
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 
     def lacks(self, namespace: str, op: Op, skip: int) -> bool:
-        """Whether a known caller lacks a right for the operation. Records nothing."""
+        """Whether a known caller lacks a permission for the operation. Records nothing."""
         grants = self._gate.identify(self.claim).grants
         return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
 

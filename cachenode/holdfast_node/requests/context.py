@@ -161,7 +161,7 @@ class NodeContext:
 
     @property
     def is_formed(self) -> bool:
-        """Whether the node knows the incarnation and the rights of its cluster."""
+        """Whether the node knows the incarnation and the permissions of its cluster."""
         return bool(self.incarnation) and self.gate.is_known.is_set()
 
     async def formed(self) -> None:
@@ -176,7 +176,9 @@ class NodeContext:
         except TimeoutError:
             message = "the cluster is new and waits for a majority of its first nodes: start them"
             if self.incarnation:
-                message = f"this node waits for the rights from the placement group. {START_OR_RECOVER}"
+                message = (
+                    f"this node is waiting for the permissions from the placement group. {START_OR_RECOVER}"
+                )
             elif self.joined_at:
                 message = (
                     f"node {self.node} has joined, but the others have not reached it at {self.joined_at}"

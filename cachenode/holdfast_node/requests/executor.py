@@ -1,4 +1,4 @@
-"""Runs a batch of operations on this node: rights, routing, memory, shard, reply.
+"""Runs a batch of operations on this node: permissions, routing, memory, shard, reply.
 
 This is the general path, for whatever the short paths (shard/gets.py, short_puts.py) do not serve.
 The operations are grouped by shard into one write and one read for each level. So all work except decoding
@@ -6,7 +6,8 @@ and encoding is done once for each batch (docs/decisions/0005-raw-frames.md).
 
 Invariants:
 - Every operation is in exactly one reply, by the batch's deadline.
-- Rights are checked before anything is looked up, so a refusal is the same whether or not the key exists.
+- Permissions are checked before anything is looked up, so a refusal is the same whether or not the key
+  exists.
 - A read sees the writes on its key that precede it in its batch: it starts after they are applied.
 
 Callbacks on the node's loop thread, no asyncio. answers.py encodes the replies.
@@ -63,7 +64,7 @@ Times = tuple[float, float, EntryTimes | None, EntryTimes | None]
 
 A plain tuple, because each reply has one, and only slow and traced ones look at it.
 """
-# The services that make these operations check the rights to them.
+# The services that make these operations check the permissions for them.
 _OF_SERVICES = QUEUE_KINDS | {MIRROR_STEP}
 
 
@@ -293,7 +294,7 @@ class Executor:
             self._start(batch, part)
 
     def check(self, caller: Caller, namespace: str, op: Op) -> None:
-        """Raises HoldfastError unless the caller has the right to the operation."""
+        """Raises HoldfastError unless the caller has permission for the operation."""
         if self._context.gate.is_active:
             caller.check(namespace, op, self._context.key_offset(namespace))
 
@@ -307,7 +308,7 @@ class Executor:
     def _permitted(
         self, batch: Batch, pairs: Iterable[tuple[bytes, Op | DecodeError]]
     ) -> Iterator[tuple[bytes, Op | DecodeError]]:
-        """Refuses the operations that the caller has no right to, and yields the others."""
+        """Refuses the operations that the caller has no permission for, and yields the others."""
         for encoded, op in pairs:
             if isinstance(op, Op):
                 try:
@@ -320,7 +321,7 @@ class Executor:
     def _shard_of(self, batch: Batch, op: Op) -> Shard | None:
         """The shard that serves the operation. None: the operation was refused."""
         if op.kind in _OF_SERVICES and self._context.gate.is_active and not batch.caller.is_cleared:
-            what = "use a queue of changes or a mirror this way: call Changes or Mirrors"
+            what = "use a change queue or a mirror this way: call Changes or Mirrors"
             fields = {"act": "use a mirror" if op.kind == MIRROR_STEP else "use a queue"}
             batch.refuse((op,), batch.caller.denied(what, fields))
             return None
@@ -433,14 +434,14 @@ class Executor:
         shard.read(_LEVELS[level], bound_ms, or_linearizable, ops, token, batch.deadline, done, after, done)
 
     def _late_refusal(self, batch: Batch, ops: list[Op]) -> HoldfastError | None:
-        """For reads that have waited while the rights changed, or came into doubt."""
+        """For reads that have waited while the permissions changed, or came into doubt."""
         gate, caller, namespace = self._context.gate, batch.caller, batch.namespace
         if caller.is_local or not (gate.is_active or gate.awaits_leader):
             return None
         rights, skip = caller.rights_to(namespace), self._context.key_offset(namespace)
         # A cleared batch has many callers. The next attempt checks each of them, and each operation.
         if gate.awaits_leader or caller.is_cleared or not rights.permit_all(ops, skip):
-            return error(Reason.STOPPED, "the rights may have changed while the read waited: try again")
+            return error(Reason.STOPPED, "the permissions may have changed while the read waited: try again")
         return None
 
 

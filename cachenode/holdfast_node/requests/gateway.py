@@ -171,7 +171,7 @@ class Gateway:
         self._begin(request)
 
     def checked(self, asked: Asked, call: Call) -> Op:
-        """Decodes a write that will be submitted in parts, and checks the right. Raises HoldfastError."""
+        """Decodes a write that will be submitted in parts, and authorizes it. Raises HoldfastError."""
         operation = pb.Operation(sequence=1, not_after_ms=INT64_MAX)
         operation.MergeFrom(asked.operation)
         request = Request(asked._replace(operation=operation), call, lambda _: None, self._expire)

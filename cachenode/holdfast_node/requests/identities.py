@@ -47,10 +47,10 @@ class OwnSession:
 def check_recent(call: Call, now: float) -> None:
     """Refuses a write if the record of an earlier attempt under its idempotency key may have expired."""
     if call.metadata is not None and call.metadata.may_be_old():
-        message = "the node was paused and cannot tell how old this request is: repeat it, at any node"
+        message = "the node was paused and cannot tell how old this request is: retry it, at any node"
         raise error(Reason.STOPPED, message, retry_after_ms=1000)
     if now > call.deadline:
-        raise error(Reason.DEADLINE, "the time of this attempt is over: repeat it")
+        raise error(Reason.DEADLINE, "this attempt has run out of time: retry it")
 
 
 def explained(failure: HoldfastError, session: bytes) -> HoldfastError:
@@ -67,7 +67,7 @@ def _under_idempotency_key(failure: HoldfastError) -> HoldfastError:
         return error(failure.reason, message, outcome=failure.outcome, field=IDEMPOTENCY_KEY)
     if retry.has_wrong_time(failure):
         return error(
-            Reason.DEADLINE, "the write came too late to its shard: repeat it", outcome=failure.outcome
+            Reason.DEADLINE, "the write reached its shard too late: retry it", outcome=failure.outcome
         )
     return failure
 
@@ -81,7 +81,9 @@ def _under_request_id(failure: HoldfastError) -> HoldfastError:
     elif is_below_mark(failure.reason, failure.message):
         advice = f"{doubt}. answered_below must not pass a sequence that you still wait for"
     elif failure.reason is Reason.SEQUENCE_REUSED:
-        advice = "repeat a write unchanged, and count one sequence for each write and each row of a PutMany"
+        advice = (
+            "retry a write unchanged, and use one sequence number for each write and each row of a PutMany"
+        )
         outcome = failure.outcome
     else:
         return failure

@@ -27,7 +27,7 @@ class Method(NamedTuple):
         serve: a Handler, or with `is_quick` a QuickHandler. None: the port has no such method.
         request: its message class; None: it takes a stream.
         shortcut: of a quick method. It gets the request first, and finishes the call or passes it on.
-        refusal: of a write that gRPC clients may repeat. It makes the status for an error.
+        refusal: of a write that gRPC clients may retry. It makes the status for an error.
     """
 
     path: str

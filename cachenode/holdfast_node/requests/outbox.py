@@ -234,7 +234,7 @@ class Outbox:
 
     def _too_slow(self) -> HoldfastError:
         message = (
-            f"the client takes its events too slowly: {self.held_bytes} bytes wait for it, and"
+            f"the client reads its events too slowly: {self.held_bytes} bytes wait for it, and"
             f" {self._all.bytes} for all watchers of the node; watch again from the last point"
         )
         return error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)

@@ -35,7 +35,7 @@ class Reachability:
         self._links = links
         self._peers = peers
         self._others = others
-        self._unanswered: dict[int, int] = {}  # by node: checks, which unlike seconds excuse an own pause
+        self._unanswered: dict[int, int] = {}  # by node: checks, which unlike seconds excuse a local pause
         links.on_welcome = self.forgive
 
     async def run(self) -> None:

@@ -36,7 +36,7 @@ class Asked(NamedTuple):
         token: of a SESSION read, serialized.
         answered_below: of the request id.
         is_row: it is one of many in its call, whose handler counts the memory of the results.
-        is_once: it gets one attempt, because its caller has a way of its own to go on.
+        is_once: it gets one attempt, because its caller has a way of its own to continue.
         encoded: the operation as a session's frame had it. It is sent unchanged, and so is its error.
         run: the writes of its key with which it must stay in order.
     """

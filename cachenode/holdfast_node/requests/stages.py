@@ -1,6 +1,6 @@
 """Runs unary calls, Raft's turn and gRPC's output in order, within one pass of the event loop.
 
-Each stage collects work, so it must not run at once. With a callback of its own, each would take a pass.
+Each stage collects work, so it must not run immediately. With a callback of its own, each would take a pass.
 
 Invariant: a stage runs at most once in a pass. Work for a later stage joins the present pass; work for the
 same or an earlier one waits for the next. So stages that feed each other do not stall the loop.

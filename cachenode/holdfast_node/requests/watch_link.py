@@ -1,6 +1,6 @@
 """A node as the client of a Watch.Watch stream: it starts watches and passes each response to its receiver.
 
-Invariant: a watch that was not cancelled here ends with one `cancelled` response, also if the stream breaks.
+Invariant: a watch that was not cancelled here ends with one `cancelled` response, even if the stream breaks.
 
 Device signals (devices/signals.py) and feeds of prefixes (rpc/prefix/feed.py) decide where to watch, and when
 to leave a replica.
@@ -33,8 +33,8 @@ Serve = Callable[[Stream], Awaitable[None]]
 async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: Stream) -> None:
     """Lets another node serve the stream, until that node cannot be reached.
 
-    This node calls for itself, and checks the rights of its callers. So the stream pauses while the
-    other node has newer rights.
+    This node calls for itself, and checks the permissions of its callers. So the stream pauses while the
+    other node has newer permissions.
     """
     call = forwarder.channel(context.address_of(node)).stream(wire.WATCH, forwarder.metadata())
     relaying = asyncio.current_task()

@@ -91,7 +91,9 @@ def status_of(problem: HoldfastError, code: Code | None = None, *, may_repeat: b
 def unimplemented(path: str) -> StatusError:
     """The status of a call to a method that a port does not have."""
     name = path.removeprefix("/holdfast.v1.")[:200]
-    message = f"holdfast.v1 has no method {name} on this port; server reflection lists those of the main one"
+    message = (
+        f"holdfast.v1 has no method {name} on this port; server reflection lists the methods of the main port"
+    )
     return status_of(error(Reason.INVALID, message, field="method"), Code.UNIMPLEMENTED)
 
 

@@ -1,8 +1,8 @@
 """Lets a feature guard the methods of a service that does not know it.
 
 A guard takes the place of a unary handler. It refuses the call, or passes it on and may add steps around it.
-It runs on the node that the caller has asked, after the check of rights, and again on a node to which the
-call is forwarded. `Call.is_forwarded` tells the two apart.
+It runs on the node that the caller has asked, after the check of permissions, and again on a node to which
+the call is forwarded. `Call.is_forwarded` tells the two apart.
 """
 
 from __future__ import annotations

@@ -204,7 +204,7 @@ class Handlers:
             return await method.serve(request, call)
         if name in ("Placement/JoinCluster", "Placement/ListNodes"):
             call.caller = caller = caller.joining(request if name == "Placement/JoinCluster" else None)
-        # Without a placement group, only a recovery can bring the rights to a node that lacks them.
+        # Without a placement group, only a recovery can bring the permissions to a node that lacks them.
         is_trusted = caller.name == LOCAL or (name == "Recovery/StepRecovery" and caller.is_node)
         if self._may_have_rights and not is_trusted:
             await context.formed()

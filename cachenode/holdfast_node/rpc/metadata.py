@@ -29,11 +29,9 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
     if metadata.idempotency_key is not None:
         _check_text(IDEMPOTENCY_KEY, metadata.idempotency_key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
         if method.takes_stream:
-            raise invalid(
-                IDEMPOTENCY_KEY, f"cannot make {name} safe to repeat: send it only with unary calls"
-            )
-        if not name.startswith(("Cache/", "Watch/")):  # reads are safe to repeat
-            raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to repeat: send it only to Cache")
+            raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: send it only with unary calls")
+        if not name.startswith(("Cache/", "Watch/")):  # reads are safe to retry
+            raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: send it only to Cache")
     if metadata.namespace is None:
         return data
     _check_text(NAMESPACE_KEY, metadata.namespace, _NAMESPACE_CHARACTERS_MAX)

@@ -14,7 +14,7 @@ def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None
     if path in ("/healthz", "/readyz"):
         return None
     if not gate.is_known.is_set() or gate.is_in_doubt():
-        return text(503, "this node waits for the rights from the placement group")
+        return text(503, "this node is waiting for the permissions from the placement group")
     caller = Caller(gate, Credentials(authorization or None, peer=peer), lambda _: False)
     try:
         if caller.grants(path).may_monitor:

@@ -82,22 +82,22 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
     if method in _FOR_MONITORS:
         named = request.namespace if method == "Tracing/ListSlowOperations" else ""
         may_read = named and b"" in grants.to_keys(named).read
-        other_way = ", or the right to read all keys of the namespace" if named else ""
+        other_way = ", or permission to read all keys of the namespace" if named else ""
         return "" if grants.may_monitor or may_read else f"the role monitor{other_way}"
     if method in _FOR_NAMESPACE_READERS:
-        # A guessed key can be checked against a sample, so monitors get only the figures.
+        # A guessed key can be checked against a sample, so monitors get only the statistics.
         is_open = grants.may_monitor and method == "Placement/GetNamespaceFigures"
         may_read = b"" in grants.to_keys(request.name).read
-        return "" if is_open or may_read else "the right to read all keys of the namespace"
+        return "" if is_open or may_read else "permission to read all keys of the namespace"
     if method == "Placement/CreateNamespace" and request.namespace.name == JOBS_NAMESPACE:
-        return "" if grants.to_keys(JOBS_NAMESPACE).write else "the right admin on a namespace"
+        return "" if grants.to_keys(JOBS_NAMESPACE).write else "the admin permission on a namespace"
     if method in _FOR_BACKUPS:
         return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "the role backup"
     return "" if _administers(grants, method, request) else "the role admin"
 
 
 def _administers(grants: Grants, method: str, request: Any) -> bool:
-    """Whether the method is about one namespace, on which the caller has the right admin."""
+    """Whether the method is about one namespace, on which the caller has the admin permission."""
     if method.startswith(("Mirrors/", "Rollouts/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
     if method == "Access/ListRevocations":

@@ -123,7 +123,7 @@ class _Watch:
     __slots__ = ("counted_in", "has_text", "has_token", "number", "scan", "sent", "shard", "watcher")
 
     def __init__(self, number: int, shard: Shard, scan: Op, start: pb.WatchStart) -> None:
-        """scan: needs the same rights."""
+        """scan: needs the same permissions."""
         self.scan = scan
         self.number = number
         self.shard = shard
@@ -169,7 +169,7 @@ class WatchStream:
         self._outbox = Outbox(context.outboxes, stream, self._drop_events)
         self._is_sending = False  # batches that have left the queue
         self._packed = False
-        self._told_version = 0  # of the rights, to a node that relays the stream
+        self._told_version = 0  # of the permissions, to a node that relays the stream
         self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
         self._wake = asyncio.Event()
         self._sent = asyncio.Event()
@@ -300,7 +300,7 @@ class WatchStream:
             return point
         if start.or_snapshot:
             return None
-        message = f"the point is of {other}; begin with a snapshot (or_snapshot)"
+        message = f"the point is from {other}; begin with a snapshot (or_snapshot)"
         raise error(Reason.COMPACTED, message, oldest_revision=shard.state.oldest_revision)
 
     def _check_rights(self) -> None:
@@ -379,7 +379,7 @@ class WatchStream:
         def check() -> None:
             nonlocal timer
             if any(w.shard.hub.budget.room.is_waited_for for w in self._watches.values()):
-                message = "the client takes this watch too slowly"
+                message = "the client reads this watch too slowly"
                 why = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
                 self._cancel(lambda watch: bool(watch.watcher and watch.watcher.replayed_bytes), why)
             timer = loop.call_later(STALLED_S, check)

@@ -1,9 +1,9 @@
 """Slows down writes with idempotency keys before they are proposed, so that a burst cannot block the others.
 
-A frame passes at once while record_budget.py has credit. Otherwise it waits in a *lane*, and the lanes share
-the credit equally in bytes (fair queueing). A leader knows a caller only by its user, and without access
-control all callers are one user. So each user has a lane for each size of frame: a single write passes the
-rows of a bulk load, and a small answer passes large ones.
+A frame passes immediately while record_budget.py has credit. Otherwise it waits in a *lane*, and the lanes
+share the credit equally in bytes (fair queueing). A leader knows a caller only by its user, and without
+access control all callers are one user. So each user has a lane for each size of frame: a single write passes
+the rows of a bulk load, and a small answer passes large ones.
 
 Invariants:
 - A frame that waits is started or refused once, within WAIT_SHARE of its time. A refused one has no effect.
@@ -49,8 +49,8 @@ RECENT_S: Final = 10.0
 _SWEEP: Final = "sweep"
 _TOO_FAST: Final = error(
     Reason.BUSY,
-    "the shard gets more writes with idempotency keys than it has room to remember: retry later, and send"
-    " bulk loads more slowly or with request ids",
+    "the shard is receiving more writes with idempotency keys than it has room to remember: retry later, and"
+    " send bulk loads more slowly or with request ids",
     retry_after_ms=1000,
 )
 

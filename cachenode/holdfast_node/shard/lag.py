@@ -31,7 +31,9 @@ class Lag:
             self._current_at = max(self._current_at, now - age_ms / 1000)
         if now - self._current_at <= self._behind_s:
             return None
-        behind = f"this replica may lack the changes of {now - self._current_at:.0f} s: watch at another one"
+        behind = (
+            f"this replica may be missing {now - self._current_at:.0f} s of changes: watch at another one"
+        )
         if self._group.has_quorum():
             return error(Reason.LAGGING, behind, applied_index=self._group.applied_index)
         return error(Reason.NO_QUORUM, f"{behind}. It knows no leader that a majority confirms")

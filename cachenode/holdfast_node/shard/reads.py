@@ -8,7 +8,7 @@ Every read goes through these steps. Only step 2 depends on the level.
    - LINEARIZABLE: until a read round has confirmed the leader, and then until the index of that round is
      applied. A leader with a lease needs neither. If the time of one of its keys is over, also until an entry
      is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
-     A follower waits only briefly, and then names the leader. One that does not keep up does so at once.
+     A follower waits only briefly, and then names the leader. One that does not keep up does so immediately.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica. A leader that is behind the token reads LINEARIZABLE, so a false token costs only time.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes

@@ -43,7 +43,7 @@ SAMPLE_RECORDS: Final = 64
 
 
 def record_bytes(state: State, session_id: bytes, ops: Sequence[Op]) -> int:
-    """What these writes would add to the table if they succeeded now. A repeat adds nothing."""
+    """What these writes would add to the table if they succeeded now. A retry adds nothing."""
     session = state.sessions.table.get(session_id)
     total = REPEAT_SESSION_BYTES if session is None else 0
     for op in ops:

@@ -224,7 +224,7 @@ def mirror_problems(picture: Picture) -> Iterable[Problem]:
 
 
 def queue_problems(space: pb.Namespace) -> Iterable[Problem]:
-    """space: as the placement leader lists it, with the figures of its consumers."""
+    """space: as the placement leader lists it, with the statistics of its consumers."""
     for consumer in space.consumers:
         queue, name = consumer.figures, f"consumer {consumer.name} of {space.name}"
         if queue.fullness > QUEUE_SHARE_MAX:

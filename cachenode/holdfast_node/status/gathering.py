@@ -2,9 +2,9 @@
 
 Invariants:
 - Only a call starts a gathering. The recorder of events has a gatherer of its own, so callers get no older
-  figures because of it.
+  statistics because of it.
 - At most one runs at a time, and it waits at most twice ANSWER_S. Unconnected nodes are not asked.
-- The node asks in its own name. answer.py applies the rights of each caller.
+- The node asks in its own name. answer.py applies the permissions of each caller.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Stored(NamedTuple):
 
     Attributes:
         at: when they were asked for, in monotonic seconds.
-        namespaces: with the figures of their consumers. Empty if there is no consumer.
+        namespaces: with the statistics of their consumers. Empty if there is no consumer.
     """
 
     at: float

@@ -33,7 +33,7 @@ class Report(NamedTuple):
 
     @property
     def disk(self) -> str:
-        """As Node.disk. Releases that give no figures do not report it."""
+        """As Node.disk. Releases that give no statistics do not report it."""
         states = (state for state in ("fault", "full", "low") if f"disk-{state}" in self.answer.own_problems)
         return next(states, "ok" if self.answer.HasField("figures") else "")
 

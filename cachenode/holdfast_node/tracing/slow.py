@@ -22,13 +22,18 @@ NAME_MAX: Final = 80
 QUEUE, RETRY, FORWARD, DISK, QUORUM = "queue", "retry", "forward", "disk", "quorum"
 BARRIER, APPLY, ANSWER = "barrier", "apply", "answer"
 ADVICE: Final = {
-    QUEUE: "It waited for its turn. Look at the node's CPU, the namespace's limits, and earlier writes.",
+    QUEUE: "The operation was queued. Check the node's CPU, the namespace's limits, and earlier writes.",
     RETRY: "Earlier attempts failed. Look for an election, a split or a move at that time.",
-    FORWARD: "It waited for another node. If that node lists nothing, look at the network and at its pauses.",
+    FORWARD: (
+        "The operation waited for another node. If that node lists nothing, check the network and whether"
+        " that node was paused."
+    ),
     DISK: "The leader's WAL was slow to sync. Look at that node's disk, and at pauses of its process.",
     QUORUM: "The leader waited for its followers. Look at their disks, their CPU and the network.",
-    BARRIER: "It waited until its replica was proven fresh. Look at the other replicas and the network.",
-    APPLY: "Its entry, or those before it, took long to apply. Look at the node's CPU and at large writes.",
+    BARRIER: "The read waited until its replica was proven fresh. Check the other replicas and the network.",
+    APPLY: (
+        "The log entry, or earlier ones, took long to apply. Check the node's CPU, and look for large writes."
+    ),
     ANSWER: "The answer waited for memory or for its receiver. Look for large values and slow clients.",
 }
 

@@ -136,7 +136,7 @@ class Run(_message.Message):
     OPERATIONS_FIELD_NUMBER: _builtins.int
     AUTHOR_FIELD_NUMBER: _builtins.int
     session: _builtins.bytes
-    """The session's id, 16 bytes. Empty: repeated writes are not recognised."""
+    """The session's id, 16 bytes. Empty: retried writes are not recognised."""
     answered_below: _builtins.int
     """The client has received the results of all sequences below this one. 0: of none."""
     author: _builtins.str

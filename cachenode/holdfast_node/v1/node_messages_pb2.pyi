@@ -336,7 +336,7 @@ class DiskReport(_message.Message):
     cache_bytes_max: _builtins.int
     history_bytes_max: _builtins.int
     is_out: _builtins.bool
-    """It has less space than these figures assume, and must not be counted on for entries that add to a state."""
+    """It has less space than these numbers assume, and must not be counted on for entries that add to a state."""
     kept_bytes: _builtins.int
     """The part of keys_bytes_max that is taken by what cannot be evicted, and the part that nothing takes."""
     spare_bytes: _builtins.int
@@ -363,7 +363,7 @@ Global___DiskReport: _TypeAlias = DiskReport  # noqa: Y015
 
 @_typing.final
 class Usage(_message.Message):
-    """What the clients of one node want of a namespace. A figure is 0 if the namespace has no such limit."""
+    """What the clients of one node want of a namespace. A number is 0 if the namespace has no such limit."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

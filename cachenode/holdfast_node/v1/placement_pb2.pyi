@@ -397,7 +397,7 @@ class PlacementBootstrap(_message.Message):
     awaits_restore: _builtins.bool
     """Level 2: it serves only after a backup was restored."""
     has_rights: _builtins.bool
-    """Level 5: rights are on, and admin is the only user."""
+    """Feature level 5: access control is enabled, and admin is the only user."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property

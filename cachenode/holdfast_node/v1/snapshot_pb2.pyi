@@ -527,7 +527,7 @@ Global___Applied: _TypeAlias = Applied  # noqa: Y015
 
 @_typing.final
 class Outcome(_message.Message):
-    """The result that a repeated write gets."""
+    """The result that a retried write gets."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -547,7 +547,7 @@ class Outcome(_message.Message):
     deleted: _builtins.int
     more: _builtins.bool
     not_kept: _builtins.bool
-    """The values were too large to keep: a repeated write gets PREVIOUS_NOT_KEPT."""
+    """The values were too large to keep: a retried write gets PREVIOUS_NOT_KEPT."""
     succeeded: _builtins.bool
     """Only for transactions: whether all compares held, and the result of each step."""
     @_builtins.property

@@ -17,8 +17,7 @@ _T = TypeVar("_T")
 
 OFF: Final = (
     "this port serves gRPC; the console, JSON and Connect (for gRPC-Web clients) need the main port and"
-    ' web.mode "on", or "auto" with rights,'
-    " and health and metrics are on the HTTP port"
+    ' web.mode "on", or "auto" with access control enabled, and health and metrics are on the HTTP port'
 )
 
 Headers = Sequence[tuple[str, str]]
@@ -52,7 +51,7 @@ class Response(NamedTuple):
 
 
 class Exchange(Protocol):
-    """Answer it with `respond`, or with `begin`, `write` and `finish`: at once or later. It needs no task.
+    """Answer it with `respond`, or with `begin`, `write` and `finish`, now or later. It needs no task.
 
     After the response has ended or the client has gone, these do nothing, and the request is forgotten.
 

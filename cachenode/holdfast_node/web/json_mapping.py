@@ -129,7 +129,7 @@ def _fields(descriptor: Any, tree: Any, path: str, depth: int) -> dict[str, Any]
         if (field := _fields_by_name(descriptor).get(name)) is None:
             shown = repr(name[:100])[1:-1]  # without control characters
             raise invalid(
-                prefix + shown, f"is no field of {descriptor.name}, which has: {_names(descriptor)}"
+                prefix + shown, f"is not a field of {descriptor.name}, which has: {_names(descriptor)}"
             )
         inner = prefix + field.name
         if field.name in found:

@@ -69,7 +69,7 @@ class Conditions:
     def learn(self, revision: int, etag: str) -> None:
         """The key has this ETag. Others with this or a later revision are from another life of its namespace.
 
-        Earlier ones stay: they cannot match any more, and a repeated write must be the same operation.
+        Earlier ones stay: they cannot match any more, and a retried write must be the same operation.
         """
         self._accepted, self._rejected = (
             {tag: named for tag, named in tags.items() if named < revision or tag == etag}
@@ -92,7 +92,7 @@ class Conditions:
     def first_attempt(self) -> int | None:
         """The revision that a write requires first. None: any.
 
-        A write that cannot succeed is sent too, because a lack of rights is reported before a condition.
+        A write that cannot succeed is sent too, because a lack of permissions is reported before a condition.
         """
         if self.unwanted is None and self.wanted in (None, ANY):
             return None
@@ -189,7 +189,7 @@ class _Key:
     async def write(self) -> Response:
         conditions, request_id = self._conditions, _request_id(self._request)
         has_key = IDEMPOTENCY_KEY in self._request.headers
-        if (request_id or has_key) and not conditions.needs_one_attempt:  # a repeat must be the same write
+        if (request_id or has_key) and not conditions.needs_one_attempt:  # a retry must be the same write
             header = "Idempotency-Key" if has_key else "Holdfast-Request-Id"
             raise invalid(header, "allows only If-Match with * or one ETag, or If-None-Match: *")
         put = await self._put() if self._request.method == "PUT" else None
@@ -211,7 +211,7 @@ class _Key:
                 return self._failed(revision)
 
     def _may_read(self) -> bool:
-        """Without that right, only the revision in an ETag is compared."""
+        """Without that permission, only the revision in an ETag is compared."""
         return self._key.key.startswith(self._exchange.caller.rights_to(self._key.namespace).read)
 
     async def _put(self) -> pb.Put:

@@ -42,7 +42,7 @@ class Site:
 
     def objection(self, request: Request, caller: Caller) -> Refusal | None:
         """Why the request is not served. Only its head has arrived."""
-        if not self.is_on:  # rights were turned off while the connection was open
+        if not self.is_on:  # access control was turned off while the connection was open
             return forbidden(OFF)
         if found := _objection(request, self._is_own):
             return found
@@ -56,15 +56,16 @@ class Site:
     def streams(self, request: Request) -> tuple[bool, bool]:
         """Whether the request is a stream, and whether the response is. Only the head has arrived.
 
-        A request that is a stream is served at once, and read with `Exchange.read`. Any other one is served
-        when its body is complete. A response that is a stream counts against the limit on streaming calls.
+        A request that is a stream is served immediately, and read with `Exchange.read`. Any other one is
+        served when its body is complete. A response that is a stream counts against the limit on streaming
+        calls.
         """
         return self._api.streams(request)
 
     def serve(self, exchange: Exchange) -> None:
         """Starts to answer. An exception is a defect: the port logs it, and answers 500."""
         request = exchange.request
-        if not self.is_on:  # rights were turned off while the body arrived
+        if not self.is_on:  # access control was turned off while the body arrived
             exchange.refuse(*forbidden(OFF))
         elif not files.is_console(request):
             if self._mode == "auto" and exchange.gives_stream:
@@ -76,7 +77,7 @@ class Site:
             exchange.refuse(404, error(Reason.INVALID, "no such file: the console is at /"))
 
     def _end_with_rights(self, stream: Exchange) -> None:
-        """Once rights are off, a stream would have all of them, and no revocation would end it."""
+        """Without access control, a stream could do everything, and no revocation would end it."""
 
         def review() -> None:
             if not self.is_on:
@@ -118,9 +119,11 @@ def _objection(request: Request, is_own: Callable[[str], bool]) -> Refusal | Non
     headers = request.headers
     host = headers.get("host", "").lower()
     if host and not _is_allowed(host, is_own):  # a browser always sends one
-        return forbidden(f"{host[:100]!r} is no name of this node: use its address, or add it to web.hosts")
+        return forbidden(
+            f"{host[:100]!r} is not a name of this node: use its address, or add it to web.hosts"
+        )
     if headers.get("sec-fetch-dest") in _FRAMES:
-        return forbidden("nothing of a node is shown in a frame: open it in a tab of its own")
+        return forbidden("the console cannot be shown in a frame: open it in its own tab")
     if _is_from_other_site(request, host, is_own) and not _is_link_to_console(request):
         return forbidden(
             "requests from the pages of other sites are refused: serve the page and the node under one"

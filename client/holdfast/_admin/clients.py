@@ -110,7 +110,7 @@ async def learn_namespace(client: Client, namespace: str) -> None:
 
 
 def admin_of(client: Client, *, place: bytes | None = None) -> Admin:
-    """Calls any node that the client knows, and repeats failed calls: only for calls that are safe to repeat.
+    """Calls any node that the client knows, and retries failed calls: only for calls that are safe to retry.
 
     place: in the client's namespace; the leader of its shard is asked first.
     """

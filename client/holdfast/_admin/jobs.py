@@ -1,4 +1,4 @@
-"""Reads and changes the jobs of a cluster, with the caller's rights. The worker takes the leases."""
+"""Reads and changes the jobs of a cluster, with the caller's permissions. The worker takes the leases."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Jobs:
             stored = await self.client.get(key)
             present = entry_of(job.path, stored.revision, stored.value or b"", None, None)
             if present.flaw or present.job.id != job.id:
-                raise invalid("name", f"job {job.path} was deleted or replaced meanwhile")
+                raise invalid("name", f"job {job.path} was deleted or replaced in the meantime")
             value = msgspec.json.encode(present.changed(**fields))
             unchanged = Compare.revision(key, stored.revision)
             if written := await self.client.txn(

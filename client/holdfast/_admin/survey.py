@@ -151,6 +151,6 @@ def _open_nodes(known: Sequence[pb.Node]) -> Iterator[str]:
         yield f"INSECURE. These nodes accept plaintext from other machines: {plain}"
     if others := ", ".join(str(node.id) for node in known if node.insecure and node.tls == "require"):
         yield (
-            f"INSECURE. Rights are off, and these nodes ask for no client certificate: {others}. Anyone who"
-            " reaches them can read and change everything: run `holdfast auth enable`"
+            "INSECURE. Access control is disabled, and these nodes do not require a client certificate:"
+            f" {others}. Anyone who reaches them can read and change everything: run `holdfast auth enable`"
         )

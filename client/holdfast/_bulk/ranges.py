@@ -226,7 +226,7 @@ class _RangeProgress:
         return max(TIMEOUT_S_MIN, self._deadline - asyncio.get_running_loop().time())
 
     async def wait_for_new_map(self, refused: RefusedError) -> None:
-        """Returns when the request can be repeated with a newer map. Raises if repeating it is no use."""
+        """Returns when the request can be retried with a newer map. Raises if retrying it is no use."""
         self._map_changes += 1
         if refused.reason not in _MAP_CHANGED:
             raise refused

@@ -4,7 +4,7 @@ Invariants:
 
 - A value is read at level LINEARIZABLE, so it has every change that the watch has reported before.
 - It is only kept if no change of its key was reported, and no own write of it began, since the read was sent.
-- While an own write of a key is under way, the key is neither served nor kept.
+- While its own write of a key is under way, the key is neither served nor kept.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class _Load(NamedTuple):
 
 
 class _Changes(Watch):
-    """A watch without a reader: it reports each key at once, before any later proof."""
+    """A watch without a reader: it reports each key immediately, before any later proof."""
 
     shows_events = False
 

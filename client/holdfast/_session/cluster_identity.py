@@ -39,7 +39,7 @@ class ClusterIdentity:
         incarnation = incarnation or FIRST_INCARNATION  # release 0.1.0 names none
         if origin := other_origin(token.cluster_id, token.incarnation, cluster_id, incarnation):
             self._incarnations[address] = incarnation
-            raise error(Reason.BAD_TOKEN, f"the session's token is of {origin}")
+            raise error(Reason.BAD_TOKEN, f"the session's token is from {origin}")
         token.cluster_id, token.incarnation = cluster_id, incarnation
         self._others.clear()
         self._incarnations.clear()

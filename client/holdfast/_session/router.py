@@ -52,7 +52,7 @@ class Router:
         one.
         """
         self.map = ShardMap(0, ())
-        self.is_restricted = False  # the map has only the namespaces that the user has rights to
+        self.is_restricted = False  # the map has only the namespaces that the user has permissions on
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
         self.forwarders: set[int] = set()  # those of them that take operations to any shard
         self.reached: set[int] = set()  # nodes that have ever been ready
@@ -82,7 +82,8 @@ class Router:
         """The error for a namespace that is not in the map."""
         if self.is_restricted:
             message = (
-                f"this user has no right to a namespace {namespace!r}, or there is none: ask an administrator"
+                f"this user has no permission on namespace {namespace!r}, or it does not exist: ask an"
+                " administrator"
             )
             return error(Reason.PERMISSION_DENIED, message, field="namespace")
         return error(

@@ -64,7 +64,7 @@ MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a h
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
 POLICY_VALID_S: Final = 60.0
 PACED_SHARE: Final = 0.2
-"""After this part of its time, a call of a list that a limit refuses goes back to the list, which repeats it.
+"""After this part of its time, a call of a list that a limit refuses goes back to the list, which retries it.
 
 If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
 """
@@ -339,7 +339,7 @@ class Session:
     def _route_without_shard(self, call: Call) -> None:
         """Before the first connection the call just waits."""
         if self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
-            call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the right may be new
+            call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the permission may be new
             self.refresh_map()
             self._retry_queue.add(call, retry.BACKOFF_MS_MAX / 1000, has_hint=False)
         elif self.has_connected:
@@ -688,7 +688,7 @@ class Session:
             self.has_queues, self._stored, self._stored_epoch = True, found, stored.epoch
 
     def _follow_incarnation(self, address: str, welcome: Any) -> None:
-        """Starts over if the cluster was created again. It would not recognise a repeated write."""
+        """Starts over if the cluster was created again. It would not recognise a retried write."""
         if not self._identity.is_successor(self.token, address, self.router.nodes()):
             return
         why = f"cluster {welcome.cluster_id!r} was created again, as incarnation {welcome.incarnation}"

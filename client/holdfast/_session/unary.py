@@ -1,4 +1,4 @@
-"""Unary calls that any node answers, and that are safe to repeat. `retry.py` decides about repeats.
+"""Unary calls that any node answers, and that are safe to retry. `retry.py` decides about retries.
 
 They go only to addresses whose stream is ready: any other may be a black hole, or lead to another cluster.
 """
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 POLICY: Final = Policy(busy_spread=0.0)
 ATTEMPT_SHARE: Final = 0.4  # of the timeout; a frozen node must leave time for another one
 ATTEMPT_S_MIN, ATTEMPT_S_MAX = 1.0, 20.0
-REACH_S: Final = 1.0  # for a stream, while none is ready; it goes on connecting afterwards
+REACH_S: Final = 1.0  # for a stream, while none is ready; it keeps connecting afterwards
 
 
 class Session(Protocol):

@@ -27,11 +27,16 @@ _SIGNED_TOKEN: Final = re.compile(r"holdfast_[0-9a-f]{16}_([0-9a-f]{64})([0-9a-f
 def name_problem(device: str, user: str = "") -> str:
     """Why no credential of the user can name this device; empty: one can. user: empty if it names none."""
     if user and not (USER_NAME.fullmatch(user) or USER_PATTERN.fullmatch(user)):
-        return f"{user[:80]!r} is no name of a user: that is 1 to 64 of A-Z a-z 0-9 . _ @ -, and may end in *"
+        return (
+            f"{user[:80]!r} is not a valid user name, which is 1 to 64 of A-Z a-z 0-9 . _ @ -, and may end"
+            " in *"
+        )
     if _NO_TEXT.search(device):
         return f"the name {device[:80]!r} has a control character, or is not UTF-8"
     if not 0 < (size := len(device.encode())) <= DEVICE_BYTES_MAX:
-        return f"the name {device[:80]!r} has {size} bytes, and that of a device has 1 to {DEVICE_BYTES_MAX}"
+        return (
+            f"the name {device[:80]!r} has {size} bytes, but a device name must have 1 to {DEVICE_BYTES_MAX}"
+        )
     if has_token(device):
         return "the name of the device contains an API token"
     if user.endswith("*") and not device.startswith(user[:-1]):

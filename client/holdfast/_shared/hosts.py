@@ -21,8 +21,8 @@ HOSTS_MIN: Final = 3
 REPLICAS_MIN: Final = 3
 """With fewer hosts or replicas, no placement survives the loss of every host."""
 HOST_ADVICE: Final = (
-    "Start, uncordon or add a node on another host, or make room there. A host that is gone for good counts"
-    " until all its nodes are drained or removed"
+    "Start, uncordon or add a node on another host, or make room there. A host that is permanently gone"
+    " still counts until all its nodes are drained or removed"
 )
 """For a change that waits because of the rule."""
 

@@ -4,7 +4,7 @@
 
 Invariants:
 
-- A write with an unknown outcome is repeated only if the policy declares that this is safe.
+- A write with an unknown outcome is retried only if the policy declares that this is safe.
 - A call is refused only if every attempt was refused.
 
 `RetryBudget` limits the retries that add load to a busy cluster. Retries that repair the cause cost no
@@ -40,7 +40,7 @@ class Policy:
     Attributes:
         waits_out_busy: False: BUSY from overload goes to the caller. A node that forwards must not hold
             calls that an overloaded node has refused. A merge is always waited out.
-        repeats_unknown: whether a write may be repeated after an attempt with an unknown outcome. This is
+        repeats_unknown: whether a write may be retried after an attempt with an unknown outcome. This is
             safe if the shard recognises the write, or if applying it twice does no harm.
         no_quorum_patience_ms: longer than an election; after that the majority is really lost.
         disk_full_patience_ms: a leader with a full disk first transfers its leadership.

@@ -43,7 +43,7 @@ class AdminClient:
     """Administers a cluster. Create it with `holdfast.admin.connect`.
 
     Methods raise the errors of `holdfast.errors`. A change is never sent again once it may have been applied:
-    after an UnknownOutcomeError, look before you repeat it. A shard is named by its `Shard.group`.
+    after an UnknownOutcomeError, check the state before you retry. A shard is named by its `Shard.group`.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -121,12 +121,12 @@ class AdminClient:
         return found
 
     async def get_namespace(self, name: str) -> Namespace | None:
-        """None: there is no such namespace, or the user has no right in it."""
+        """None: there is no such namespace, or the user has no permission on it."""
         checked_namespace(name)
         return next((each for each in await self.list_namespaces() if each.name == name), None)
 
     async def list_namespaces(self) -> list[Namespace]:
-        """Those in which the user has a right, by name."""
+        """Those on which the user has a permission, by name."""
         answer = await self._call(Admin.list_namespaces, pb.ListNamespacesRequest())
         return sorted(map(namespace_of, answer.namespaces), key=lambda each: each.name)
 
@@ -190,7 +190,7 @@ class AdminClient:
         request = pb.GetMapRequest(namespace="" if namespace is None else checked_namespace(namespace))
         found = list(wire.shard_map((await self._call(Admin.get_map, request)).map).shards)
         if namespace and not found:
-            message = f"there is no namespace {namespace!r}, or the user has no right in it"
+            message = f"there is no namespace {namespace!r}, or the user has no permission on it"
             raise error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
         return found
 
@@ -306,7 +306,7 @@ class AdminClient:
         return f"<AdminClient of {','.join(self._connection.endpoints)}>"
 
     async def _call(self, method: Method[Request, Response], request: Request) -> Response:
-        """Repeats what was refused for a reason that passes, such as an election, until the timeout."""
+        """Retries what was refused for a reason that passes, such as an election, until the timeout."""
         self._home.check()
         is_change, timeout_s = method.changes(request), self._connection.timeout_s
 
@@ -341,7 +341,7 @@ class AdminClient:
 
     async def _learn(self, known: pb.GetMapResponse) -> None:
         """Adds the nodes of the map to the endpoints."""
-        if not self._settings.addresses[0].startswith("unix:"):  # its user has no rights at the other nodes
+        if not self._settings.addresses[0].startswith("unix:"):  # other nodes do not accept its user
             groups = known.placement, *known.map.shards
             nodes = {each.node: each.address for shard in groups for each in shard.replicas if each.address}
             await self._connection.note_nodes(nodes)

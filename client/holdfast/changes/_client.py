@@ -77,9 +77,9 @@ class _Client(Protocol):
 class ChangeQueues:
     """The consumers of the client's namespace. Each has a queue that keeps changes until it confirms them.
 
-    `create` and `drop` need the right `admin`, and reading needs `consume`. Errors are those of `Client`.
-    Where a method takes a `Consumer` instead of a name, it fails if that one was dropped (UNKNOWN_CONSUMER)
-    or the cluster was recovered since (BAD_TOKEN), so no gap goes unnoticed.
+    `create` and `drop` need the `admin` permission, and reading needs `consume`. Errors are those of
+    `Client`. Where a method takes a `Consumer` instead of a name, it fails if that one was dropped
+    (UNKNOWN_CONSUMER) or the cluster was recovered since (BAD_TOKEN), so no gap goes unnoticed.
     """
 
     def __init__(self, client: _Client, service: Service) -> None:
@@ -100,7 +100,7 @@ class ChangeQueues:
         copy_number: int = 0,
         timeout_s: float | None = None,
     ) -> Consumer:
-        """Adds a consumer, which gets every change from now on. It may be repeated, to change `bytes_max`.
+        """Adds a consumer, which gets every change from now on. Call it again to change `bytes_max`.
 
         Args:
             name: 1 to 64 of a-z, 0-9, '.', '_' and '-'. A namespace has at most 16 consumers.
@@ -173,7 +173,7 @@ class ChangeQueues:
         Args:
             consumer: or its name.
             handle: may return {key: reason} for changes that it cannot apply. They are set aside.
-            on_round: learns up to which time all is handled, also while nothing changes.
+            on_round: learns up to which time all is handled, even while nothing changes.
             once: return after one round through all keys, and fail in an outage or if another reader stays.
             refused: handle only the changes that are set aside. Needs `once`.
             empty: also call `handle` with pages that have no change.
@@ -192,7 +192,10 @@ class ChangeQueues:
         if not 0.01 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
             raise invalid("wait_s", f"must be 0.01 to {WAIT_S_MAX:g} s, not {wait_s}")
         if flag(refused, "refused") and not once:
-            raise invalid("refused", "needs once=True: what is refused again would come again at once")
+            raise invalid(
+                "refused",
+                "needs once=True, because a change that is refused again would be redelivered immediately",
+            )
         request, lease_ms = self._take_request(consumer, limit, refused), _lease_ms(lease_s)
 
         async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
@@ -256,7 +259,7 @@ class ChangeQueues:
             limit: changes in the page, 1 to 4000.
             wait_s: if there is no change, wait for one this long, at most 10 s.
             refused: only the changes that are set aside, with the reasons.
-            peek: only look, also while another client follows the consumer. The page cannot be confirmed.
+            peek: only look, even while another client follows the consumer. The page cannot be confirmed.
             timeout_s: seconds until the call fails.
         """
         if not 0 <= real(wait_s, "wait_s") <= WAIT_S_MAX:

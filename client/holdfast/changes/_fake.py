@@ -210,7 +210,7 @@ class FakeChanges:
         return response
 
     def _described(self, name: str) -> Any:
-        """A consumer with its figures."""
+        """A consumer with its statistics."""
         queue = self._queues[name]
         consumer = deepcopy(queue.consumer)
         figures = consumer.figures
@@ -221,7 +221,7 @@ class FakeChanges:
 
     def _queue(self, name: str, number: int) -> _Queue:
         if name not in self._queues or number not in (0, self._queues[name].consumer.id):
-            raise error(Reason.UNKNOWN_CONSUMER, f"{name!r} is no consumer of namespace {self._namespace}")
+            raise error(Reason.UNKNOWN_CONSUMER, f"{name!r} is not a consumer of namespace {self._namespace}")
         return self._queues[name]
 
     def _waiting(self, request: Any) -> list[Change]:

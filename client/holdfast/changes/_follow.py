@@ -187,7 +187,7 @@ class Follower:
             self._end_renewal(handled)
 
     async def insist(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeats a call for as long as the cluster is not available. With `once` it fails instead."""
+        """Retries a call for as long as the cluster is not available. With `once` it fails instead."""
         for attempt in count(1):
             try:
                 return await call()

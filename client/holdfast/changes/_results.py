@@ -19,7 +19,7 @@ _new = tuple.__new__  # a third of the time of the constructor
 
 
 class Backlog(NamedTuple):
-    """What waits for a consumer. The figures are up to a few seconds old.
+    """What waits for a consumer. The statistics are up to a few seconds old.
 
     All are None while they are not known: a shard or the placement group has no leader, or the user may
     neither monitor, nor consume, nor read all keys of the namespace.

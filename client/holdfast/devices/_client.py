@@ -175,7 +175,7 @@ class Devices:
         """The call of a device: stores its report, and returns the desired fields changed since a point.
 
         `since` is `point` of the last changes that it has applied. With `replace`, the report is its whole
-        state. After BusyError, wait for its `retry_after_ms`. It is safe to repeat after any error.
+        state. After BusyError, wait for its `retry_after_ms`. It is safe to retry after any error.
 
         `sequence` orders reports: give the device's clock or a counter. A report with a lower one than a
         report of the last 10 minutes is late, and raises ConditionFailedError, whose `revision` is the higher
@@ -352,7 +352,7 @@ def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:
     """For a selection that has found no device. It cannot be refused, because a name may have a *."""
     for given in (chosen.prefix, *chosen.labels.values()):
         if "*" in given:
-            log.warning("no device is found. %r is no pattern: its * stands for itself", given)
+            log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
 
 
 def _json(given: object, section: str) -> str:

@@ -1,7 +1,7 @@
 """The operations of a cache on the cluster. All but `read` run on the client's event loop.
 
 - Every write waits for an election. Reads do not, and neither does storing what a read has loaded.
-- A `set` that fails leaves no old value: it is repeated as a delete.
+- A `set` that fails leaves no old value: it is retried as a delete.
 - `add`, `incr` and `touch` serve as locks and counters. If they fail, they report it and delete nothing.
 """
 

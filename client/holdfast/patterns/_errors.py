@@ -39,7 +39,7 @@ class StoreError(PatternError):
 
 
 class InvalidationError(PatternError):
-    """The cluster did not confirm an invalidation, so it may serve the old value. The client repeats it."""
+    """The cluster did not confirm an invalidation, so it may serve the old value. The client retries it."""
 
 
 class NamespaceEvictsError(PatternError):

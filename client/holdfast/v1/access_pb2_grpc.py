@@ -31,8 +31,9 @@ if _version_not_supported:
 
 
 class AccessStub(object):
-    """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
-    when all nodes have stored it, or after a second with the nodes that have not.
+    """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
+    namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
+    not.
     """
 
     def __init__(self, channel):
@@ -134,40 +135,42 @@ class AccessStub(object):
 
 
 class AccessServicer(object):
-    """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
-    when all nodes have stored it, or after a second with the nodes that have not.
+    """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
+    namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
+    not.
     """
 
     def WhoAmI(self, request, context):
-        """The caller and its rights, as the answering node knows them.
+        """Returns the caller's identity and permissions, as the answering node knows them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetAccess(self, request, context):
-        """Whether rights are on, and which nodes lack their latest change.
+        """Reports whether access control is enabled, and which nodes have not received its latest change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EnableAccess(self, request, context):
-        """Turns rights on, and gives the user `admin` the role `admin` and a token. All nodes must be up and require TLS.
+        """Enables access control, and gives the user `admin` the role `admin` and an API token. All nodes must be up and must
+        require TLS.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DisableAccess(self, request, context):
-        """Turns rights off. Users, roles and tokens are kept.
+        """Disables access control. Users, roles and API tokens are kept.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetNamespaceAccess(self, request, context):
-        """Changes a namespace's settings for auditing, authors and nodes that are cut off.
+        """Changes a namespace's settings for auditing, for recording authors, and for nodes that are cut off.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -181,36 +184,36 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetUser(self, request, context):
-        """Creates a user, or grants and revokes its roles.
+        """Creates a user, or grants roles to a user and revokes them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Deletes a user, and revokes its tokens. Nodes do not know which certificates were issued, so the caller must
-        revoke those of the user: they would be valid for a new user of this name.
+        """Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
+        revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRoles(self, request, context):
-        """Lists the roles with their rights.
+        """Lists the roles with their permissions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetRole(self, request, context):
-        """Creates a role, or grants and revokes its rights.
+        """Creates a role, or grants permissions to a role and revokes them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRole(self, request, context):
-        """Deletes a role. Refused while a user has it.
+        """Deletes a role. Refused while any user has the role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -224,43 +227,43 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateToken(self, request, context):
-        """Creates an API token. Only this answer has its secret.
+        """Creates an API token. Its secret appears only in this response.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateDeviceToken(self, request, context):
-        """Creates credentials for devices. Needs feature level 4.
+        """Creates device credentials. Needs feature level 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeToken(self, request, context):
-        """Ends an API token, or the tokens of devices that it has signed.
+        """Revokes an API token, or the device tokens that a signing key has signed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRevocations(self, request, context):
-        """Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that.
+        """Lists the revoked certificate keys. If you pass a namespace, the ADMIN permission on that namespace is enough.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeCertificate(self, request, context):
-        """Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
-        Needs feature level 4.
+        """Revokes every certificate that has a given public key. This works even while access control is disabled. It is
+        refused while a node of the cluster or the caller uses that key. Needs feature level 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UnrevokeCertificate(self, request, context):
-        """Lets the certificates with a revoked key in again.
+        """Lifts a revocation, so that certificates with that key are accepted again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -368,8 +371,9 @@ def add_AccessServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Access(object):
-    """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
-    when all nodes have stored it, or after a second with the nodes that have not.
+    """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
+    namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
+    not.
     """
 
     @staticmethod

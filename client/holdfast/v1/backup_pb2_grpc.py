@@ -31,7 +31,8 @@ if _version_not_supported:
 
 
 class BackupStub(object):
-    """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
+    level 2.
     """
 
     def __init__(self, channel):
@@ -78,66 +79,71 @@ class BackupStub(object):
 
 
 class BackupServicer(object):
-    """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
+    level 2.
     """
 
     def GetCatalog(self, request, context):
-        """What a backup stores, except the keys. Any node accepts it.
+        """Returns everything that a backup stores other than the keys. You can call any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadShard(self, request, context):
-        """All keys of a shard at one log index, which includes every write acknowledged before. Call a node with a replica.
+        """Streams all keys of a shard as of one log index, which includes every write acknowledged before the call. Call a
+        node that has a replica of the shard.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RecordBackup(self, request, context):
-        """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node.
+        """Records in this node's metrics that a backup has just finished. It needs no quorum. Call every node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginRestore(self, request, context):
-        """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it. Refused for a
-        namespace that has consumers, and for `holdfast.jobs` while it has jobs.
+        """Starts a restore by closing namespaces to clients on all nodes. It takes over from any earlier restore. You can
+        call any node. It is refused for a namespace that has consumers, and for `holdfast.jobs` while that has jobs.
 
-        Nodes do not see the backup, so the caller must check first:
-        - that it is of the intended cluster, and of no higher feature level than this one;
-        - that its keys do not lose their protection, if it has rights or revocations that this cluster lacks;
-        - that its keys fit the limits that are to stay, and that only the jobs of a backup go into `holdfast.jobs`.
+        Nodes never see the backup itself, so you must first check that:
+        - it is from the intended cluster, and its feature level is not higher than this cluster's;
+        - its keys will not lose their protection, if it has permissions or revocations that this cluster lacks;
+        - its keys fit the limits that you are keeping, and nothing but a backup's jobs goes into `holdfast.jobs`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StageNamespace(self, request, context):
-        """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
-        restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+        """Replaces a closed namespace with one that has new, empty shards. You can call any node. It is refused if the
+        namespace has keys that did not come from a restore; in that case, end the restore with `abort`. If you restore a
+        namespace under a new name, omit its consumers and its mirror.
 
-        If the name is free, the jobs that it still has are deleted first, as by CreateNamespace. Those stay that name the
-        home or a consumer of this namespace. Rights that name an earlier namespace apply to this one: if the owner is
-        another, the caller must revoke them before EndRestore.
+        If the name is unused, any jobs left under it are deleted first, as in CreateNamespace, except jobs that refer to
+        this namespace's `home` or to one of its consumers. Permissions that were granted on an earlier namespace with this
+        name apply to the new one, so if the owner has changed, revoke them before EndRestore.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WriteRecords(self, request, context):
-        """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
-        must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
-        It must also leave out the jobs of a namespace whose name is now that of another: only the backup tells that.
+        """Stores keys in one shard of a staged namespace. Call the shard's leader. It is safe to retry.
+
+        When you restore `holdfast.jobs`, omit job leases and workers, and pause the jobs that have not ended, because they
+        would overwrite newer values with old ones. Also omit the jobs of any namespace whose name now belongs to a
+        different namespace, which only the backup can tell you.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EndRestore(self, request, context):
-        """Opens the namespaces. Any node accepts it.
+        """Ends the restore and opens the namespaces to clients again. You can call any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -190,7 +196,8 @@ def add_BackupServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Backup(object):
-    """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
+    level 2.
     """
 
     @staticmethod

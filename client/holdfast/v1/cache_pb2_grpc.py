@@ -31,13 +31,16 @@ if _version_not_supported:
 
 
 class CacheStub(object):
-    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
+    """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
+    deadline of the call.
 
-    Metadata:
-    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
-    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
-    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
-    - `authorization`: "Bearer " and an API token, if the cluster has rights.
+    A request can carry this gRPC metadata:
+    - `idempotency-key`: a random string of 1..255 ASCII characters, new for each write. The write then takes effect
+    once, no matter how often you retry it within 60 s. Without this key or a `request_id`, a retry counts as a new
+    write.
+    - `holdfast-namespace`: the namespace to use instead of "default" if the request does not set one. A request that
+    sets a different namespace is refused.
+    - `authorization`: "Bearer " followed by an API token, if access control is enabled.
     """
 
     def __init__(self, channel):
@@ -114,114 +117,124 @@ class CacheStub(object):
 
 
 class CacheServicer(object):
-    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
+    """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
+    deadline of the call.
 
-    Metadata:
-    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
-    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
-    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
-    - `authorization`: "Bearer " and an API token, if the cluster has rights.
+    A request can carry this gRPC metadata:
+    - `idempotency-key`: a random string of 1..255 ASCII characters, new for each write. The write then takes effect
+    once, no matter how often you retry it within 60 s. Without this key or a `request_id`, a retry counts as a new
+    write.
+    - `holdfast-namespace`: the namespace to use instead of "default" if the request does not set one. A request that
+    sets a different namespace is refused.
+    - `authorization`: "Bearer " followed by an API token, if access control is enabled.
     """
 
     def Get(self, request, context):
-        """Reads one key. An absent key is no error: `found` is false.
+        """Reads one key. If the key does not exist, the call succeeds and `found` is false.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Writes one key, with an optional time to live and condition. A condition that does not hold is CONDITION_FAILED.
+        """Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
+        call fails with CONDITION_FAILED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0. A range can cover the whole
-        namespace, and nothing asks for a confirmation.
+        """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
+        0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
-        Ranges are refused in `holdfast.jobs`. Whoever writes or deletes a job by its keys must make the checks that
-        docs/design/jobs.md lists.
+        Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
+        must make the checks listed in docs/design/jobs.md yourself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CompareAndSet(self, request, context):
-        """Writes one key if it still has this revision. Otherwise CONDITION_FAILED, with the present revision.
+        """Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
+        error contains the current revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Increment(self, request, context):
-        """Adds to a key whose value is a decimal number, and returns the sum.
+        """Atomically adds to a key whose value is a decimal integer, and returns the sum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Changes the time to live of an existing key.
+        """Changes the TTL of an existing key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """Lists one page of the keys with a prefix or in a range. Send `page.next` as `scan.from` until it is empty.
-        The node skips shards without such keys. If that takes long, a page may be empty and still have a `next`.
+        """Lists one page of the keys with a prefix or in a range. To get the next page, send `page.next` as `scan.from`, and
+        stop when `page.next` is empty. The node skips shards that have no matching keys. If that takes long, it may return
+        a page that is empty but still has a `next`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Txn(self, request, context):
-        """Compares, reads and writes several keys of one shard atomically. Failed compares are no error: see `succeeded`.
-        Shards are split at any time, and only the keys of one unit stay together: see `holdfast namespace create --unit`.
+        """Atomically compares, reads and writes several keys of one shard. A compare that fails is not an error, so check
+        `succeeded`. Shards can be split at any time, and only keys of the same unit (a shared key prefix) are guaranteed
+        to stay in one shard: see `holdfast namespace create --unit`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMany(self, request, context):
-        """Reads up to 1000 keys, called rows, in any shards of one namespace. The call is OK if at least one row has
-        succeeded: check `failed`. Otherwise it has the error of one row. Older nodes answer UNIMPLEMENTED.
+        """Reads up to 1000 keys of one namespace, from any number of shards. Each key has its own result, and the call is OK
+        if at least one of them succeeded, so check `failed`. If all fail, the call fails with one of their errors.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PutMany(self, request, context):
-        """Writes up to 1000 independent keys, called rows, in any shards of one namespace. The call is OK if at least one row
-        has succeeded or has failed its condition: check `failed`. Otherwise it has the error of one row, with an outcome
-        that covers all. Older nodes answer UNIMPLEMENTED.
+        """Writes up to 1000 independent keys of one namespace, in any number of shards. Each put, called a row, has its own
+        result. The call is OK if at least one row succeeded or failed only its condition, so check `failed`. Otherwise the
+        call fails with the error of one row, and with an outcome that applies to the whole call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def History(self, request, context):
-        """The changes of a key that its shard's change history still has.
+        """Returns the recent changes of a key, as far as its shard's change history still holds them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTime(self, request, context):
-        """The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED.
+        """Returns the cluster's time, which you need to compute RequestId.not_after_ms. Any user may call it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Stream(self, request_iterator, context):
-        """Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
-        its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
-        an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+        """Pipelines any number of operations over one call, at any node. Send them in frames (StreamRequest), and keep
+        reading while you send. Each operation gets one result that carries its sequence number, and results can arrive in
+        any order. Operations on the same key take effect in the order in which you sent them. An invalid operation gets an
+        error result, and the stream continues. If the stream breaks, writes that have no result yet may or may not have
+        taken effect.
 
-        Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
+        Client libraries start the stream with `hello`, which lets them do their own routing and retries: see
+        docs/reference/stream.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -304,13 +317,16 @@ def add_CacheServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Cache(object):
-    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
+    """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
+    deadline of the call.
 
-    Metadata:
-    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
-    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
-    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
-    - `authorization`: "Bearer " and an API token, if the cluster has rights.
+    A request can carry this gRPC metadata:
+    - `idempotency-key`: a random string of 1..255 ASCII characters, new for each write. The write then takes effect
+    once, no matter how often you retry it within 60 s. Without this key or a `request_id`, a retry counts as a new
+    write.
+    - `holdfast-namespace`: the namespace to use instead of "default" if the request does not set one. A request that
+    sets a different namespace is refused.
+    - `authorization`: "Bearer " followed by an API token, if access control is enabled.
     """
 
     @staticmethod
@@ -666,7 +682,7 @@ class Cache(object):
 
 
 class WatchStub(object):
-    """Reports changes of keys.
+    """Notifies clients of changes to keys.
     """
 
     def __init__(self, channel):
@@ -688,19 +704,23 @@ class WatchStub(object):
 
 
 class WatchServicer(object):
-    """Reports changes of keys.
+    """Notifies clients of changes to keys.
     """
 
     def WatchPrefix(self, request, context):
-        """Watches the keys with a prefix, or one key. It works at any node, over all shards, through splits, merges, moves and
-        failures of other nodes. Each change arrives once, and those of a key arrive in order.
+        """Watches one key, or all keys with a prefix. You can call any node. The watch covers all shards, and continues
+        through splits, merges, moves and failures of other nodes. Each change is delivered once, and the changes of one
+        key arrive in order.
 
-        Call, apply each response and remember its point. The call only ends with an error:
-        - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
-        A client that reads too slowly is ended so too, with the reason BUSY.
-        - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
-        - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
-        - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
+        Apply each response and remember its `point`, from which you can resume. The call never ends except with an error:
+        - UNAVAILABLE, or a broken connection: call any node again with the last point. No change is lost or duplicated. A
+        client that reads too slowly also gets UNAVAILABLE, with the reason BUSY.
+        - OUT_OF_RANGE (COMPACTED): the changes after your point have been dropped from the history. This cannot happen if
+        you set `or_snapshot`.
+        - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
+        - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
+        your permission is revoked.
+
         Needs feature level 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -708,7 +728,8 @@ class WatchServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request_iterator, context):
-        """For the Python SDK and for nodes: many watches on one stream, each of one shard of the node that is called.
+        """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
+        that you call. Other clients should use WatchPrefix.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -736,7 +757,7 @@ def add_WatchServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Watch(object):
-    """Reports changes of keys.
+    """Notifies clients of changes to keys.
     """
 
     @staticmethod

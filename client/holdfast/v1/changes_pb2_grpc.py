@@ -31,17 +31,21 @@ if _version_not_supported:
 
 
 class ChangesStub(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
+    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
+    for the consumer of a job or mirror.
 
-    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
-    caller at a time gets a range.
+    A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
+    Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
+    later change of the same key replaces it. Send `reader` to take a reader lease, so that only one caller at a time
+    reads each range.
 
-    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
-    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
-    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
-    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
+    - BUSY with the field "reader": another reader holds a reader lease on part of the range. Retry later.
+    - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
+    have applied later changes.
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
+    changes.
+    - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 
     def __init__(self, channel):
@@ -68,41 +72,46 @@ class ChangesStub(object):
 
 
 class ChangesServicer(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
+    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
+    for the consumer of a job or mirror.
 
-    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
-    caller at a time gets a range.
+    A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
+    Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
+    later change of the same key replaces it. Send `reader` to take a reader lease, so that only one caller at a time
+    reads each range.
 
-    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
-    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
-    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
-    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
+    - BUSY with the field "reader": another reader holds a reader lease on part of the range. Retry later.
+    - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
+    have applied later changes.
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
+    changes.
+    - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 
     def Take(self, request, context):
-        """Returns a page of the changes that wait for a consumer.
+        """Returns one page of the changes that are queued for a consumer.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Confirm(self, request, context):
-        """Removes the changes of a page from the consumer's queue. An administrator must
-        check that the consumer is its own: a job or mirror loses what another caller confirms.
+        """Acknowledges a page, which removes its changes from the consumer's queue. If you are an administrator, make sure
+        that the consumer is your own, because a job or mirror loses any changes that another caller confirms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Wait(self, request, context):
-        """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
-        to write the key.
+        """Waits until every consumer that stores a key has confirmed a write of it, or a later write. Needs permission to
+        read or to write the key.
 
-        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
-        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
-        - DEADLINE_EXCEEDED: the write still waits in a queue.
+        - FAILED_PRECONDITION (NOT_STORED): a consumer refused the key, or the write was discarded. The message gives the
+        reason.
+        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than the consumer's queue.
+        - DEADLINE_EXCEEDED: the write is still waiting in a queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -135,17 +144,21 @@ def add_ChangesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Changes(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
+    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
+    for the consumer of a job or mirror.
 
-    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
-    caller at a time gets a range.
+    A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
+    Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
+    later change of the same key replaces it. Send `reader` to take a reader lease, so that only one caller at a time
+    reads each range.
 
-    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
-    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
-    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
-    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
+    - BUSY with the field "reader": another reader holds a reader lease on part of the range. Retry later.
+    - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
+    have applied later changes.
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
+    changes.
+    - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 
     @staticmethod

@@ -31,7 +31,7 @@ if _version_not_supported:
 
 
 class ClusterStub(object):
-    """Any user may call any node. Answers contain only what the caller may see.
+    """Any user may call any node. Responses contain only what the caller has permission to see.
     """
 
     def __init__(self, channel):
@@ -63,34 +63,36 @@ class ClusterStub(object):
 
 
 class ClusterServicer(object):
-    """Any user may call any node. Answers contain only what the caller may see.
+    """Any user may call any node. Responses contain only what the caller has permission to see.
     """
 
     def GetStatus(self, request, context):
-        """What is wrong, and the nodes, shards and namespaces with their figures. The node asks all others, waits at most
-        2 s for them, and gives all callers the same findings and figures for `refresh_ms`. It needs no majority.
+        """Returns the cluster's problems (findings), and its nodes, shards and namespaces with their statistics. The node
+        asks all other nodes, waits at most 2 s for them, and serves the same findings and statistics to all callers for
+        `refresh_ms`. It needs no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListJobs(self, request, context):
-        """The jobs of the namespaces that the caller administers, and the workers. It needs a majority.
+        """Lists the workers, and the jobs of the namespaces that the caller administers. It needs a quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListEvents(self, request, context):
-        """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-        and reuses their answers for a second, or longer if the lists are long. It needs no majority.
+        """Lists cluster events, such as restarts and elections. Each node records what it has seen. The answering node asks
+        the others, waits at most 1 s for them, and caches their answers for a second, or longer if the lists are long. It
+        needs no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListSamples(self, request, context):
-        """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
+        """Returns rates and load over the last hour, for charts. The data is gathered in the same way as for ListEvents.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -128,7 +130,7 @@ def add_ClusterServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Cluster(object):
-    """Any user may call any node. Answers contain only what the caller may see.
+    """Any user may call any node. Responses contain only what the caller has permission to see.
     """
 
     @staticmethod

@@ -31,23 +31,27 @@ if _version_not_supported:
 
 
 class DevicesStub(object):
-    """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
-    Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
-    object, or an empty one; an array is one field.
+    """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
+    `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
+    32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
+    one field.
 
-    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
+    You change a section with a JSON merge patch (RFC 7396): objects are merged, null deletes a field, and any other
+    value replaces it.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
-    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
+    service_config.json.
 
-    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
-    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
-    Watch, and has the age 2^32 - 1.
+    In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
+    age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
+    reports a change or would create the document. A namespace that has handed over to a successor also refuses every
+    Sync and Watch, and reports the age 2^32 - 1.
 
-    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
-    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
+    A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
+    and pass the response's `token` to a Get at read level SESSION.
     """
 
     def __init__(self, channel):
@@ -124,89 +128,97 @@ class DevicesStub(object):
 
 
 class DevicesServicer(object):
-    """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
-    Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
-    object, or an empty one; an array is one field.
+    """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
+    `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
+    32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
+    one field.
 
-    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
+    You change a section with a JSON merge patch (RFC 7396): objects are merged, null deletes a field, and any other
+    value replaces it.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
-    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
+    service_config.json.
 
-    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
-    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
-    Watch, and has the age 2^32 - 1.
+    In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
+    age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
+    reports a change or would create the document. A namespace that has handed over to a successor also refuses every
+    Sync and Watch, and reports the age 2^32 - 1.
 
-    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
-    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
+    A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
+    and pass the response's `token` to a Get at read level SESSION.
     """
 
     def Update(self, request, context):
-        """Patches sections of a device's document. Creates the document if there is none.
+        """Patches one or more sections of a device's document, and creates the document if it does not exist.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """Reads a device's document. An absent one is no error.
+        """Reads a device's document. If it does not exist, the call succeeds and `document` is absent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def History(self, request, context):
-        """Who changed which field, when, and from what to what. It reaches back 1000 writes or 1 MiB of the document, within
-        the latest 32 MiB of its shard; of older changes it has those that still stand. It needs READ on the device, and
-        searches the shard's history: call it when the document has changed, not in a loop.
+        """Lists who changed which field of a document, when, and from which value to which. The history covers the document's
+        last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+        are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
+        when the document has changed rather than in a polling loop.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists one page of documents. It is Find without `where`.
+        """Lists one page of documents. This is the same as Find without `where`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Find(self, request, context):
-        """Lists one page of the documents that match a selection. It examines them at their shards, one range after the
-        other. So it is no snapshot, but sees each device that exists throughout exactly once. It needs READ on the prefix.
-        Older nodes answer UNIMPLEMENTED.
+        """Lists one page of the documents that match a selection. The shards evaluate the selection one range after another,
+        so the pages do not form a snapshot, but every device that exists throughout the search is examined exactly once.
+        Needs the READ permission on the prefix.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Count(self, request, context):
-        """Counts the documents that Find would return, in total and by the values of fields.
+        """Counts the documents that Find would return, in total and grouped by the values of fields.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchFleet(self, request, context):
-        """Which fields of which devices change. It needs READ on the prefix. After UNAVAILABLE, call any node with the last
-        point. COMPACTED: the changes since the point are no longer kept.
+        """Streams the changes to all devices whose names have a prefix. Needs the READ permission on the prefix. If the call
+        ends with UNAVAILABLE, call any node again with the last `point`. COMPACTED means that the changes since your point
+        have been dropped from the history.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Sync(self, request, context):
-        """The call of a device: stores its report, and returns what it has missed. Creates the document if there is none.
+        """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
+        It creates the document if it does not exist.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Watches one section of a device. It sends what was missed, at once and even if it is nothing; then each change.
-        Changes close together may come as one. It is silent while nothing changes.
+        """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
+        even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
+        unchanged. Changes in quick succession may be combined into one response.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -220,21 +232,22 @@ class DevicesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Import(self, request, context):
-        """Stores a whole document from elsewhere. The device does not count as heard. Needs feature level 4.
+        """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
+        feature level 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetSchema(self, request, context):
-        """The JSON Schema that `desired` must satisfy after each update.
+        """Returns the JSON Schema that `desired` must satisfy after each update.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetSchema(self, request, context):
-        """Sets or removes the JSON Schema of a namespace. Needs ADMIN on it.
+        """Sets or removes the JSON Schema of a namespace. Needs the ADMIN permission on the namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -317,23 +330,27 @@ def add_DevicesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Devices(object):
-    """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
-    Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
-    object, or an empty one; an array is one field.
+    """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
+    `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
+    32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
+    one field.
 
-    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
+    You change a section with a JSON merge patch (RFC 7396): objects are merged, null deletes a field, and any other
+    value replaces it.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
-    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
+    service_config.json.
 
-    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
-    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
-    Watch, and has the age 2^32 - 1.
+    In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
+    age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
+    reports a change or would create the document. A namespace that has handed over to a successor also refuses every
+    Sync and Watch, and reports the age 2^32 - 1.
 
-    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
-    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
+    A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
+    and pass the response's `token` to a Get at read level SESSION.
     """
 
     @staticmethod

@@ -31,13 +31,17 @@ if _version_not_supported:
 
 
 class MirrorsStub(object):
-    """Call any node. All methods need the right `admin` on the namespace and feature level 4, and are safe to repeat.
+    """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
+    and feature level 4, and are safe to retry.
 
-    1. Create the namespace with the source's hashing and units, and at the source a consumer that `copies`. Follow.
-    2. Repeat: read the mirror's clock, Take a page at the source, Apply it here (also an empty one), Confirm it there.
-    3. Promote. Call SetSuccessor at the source: before, if it is alive, or else when it returns.
+    1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
+    `copies`. Then call Follow.
+    2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
+    at the source.
+    3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
+    comes back.
 
-    A namespace that is a mirror, or has a successor, refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
     """
 
     def __init__(self, channel):
@@ -79,71 +83,80 @@ class MirrorsStub(object):
 
 
 class MirrorsServicer(object):
-    """Call any node. All methods need the right `admin` on the namespace and feature level 4, and are safe to repeat.
+    """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
+    and feature level 4, and are safe to retry.
 
-    1. Create the namespace with the source's hashing and units, and at the source a consumer that `copies`. Follow.
-    2. Repeat: read the mirror's clock, Take a page at the source, Apply it here (also an empty one), Confirm it there.
-    3. Promote. Call SetSuccessor at the source: before, if it is alive, or else when it returns.
+    1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
+    `copies`. Then call Follow.
+    2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
+    at the source.
+    3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
+    comes back.
 
-    A namespace that is a mirror, or has a successor, refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
     """
 
     def Follow(self, request, context):
-        """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
-        mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
-        Without `overwrite` it must have no key. After an interruption it may refuse writes until the call is repeated.
+        """Turns the namespace into a mirror, and returns once all its shards refuse writes. The namespace must have no
+        consumers, so a mirror cannot be a source and mirrors cannot form a cycle. It must also be empty, unless you set
+        `overwrite`. Otherwise the call fails with CONDITION_FAILED and explains the obstacle. If the call is interrupted,
+        the namespace may refuse writes until you retry it.
 
-        This cluster cannot see the source. The caller must check that the source is another cluster and has no successor.
-        With `overwrite`, it must first save the keys that it still needs.
+        This cluster cannot see the source, so you must check that the source is a different cluster and has no successor.
+        With `overwrite`, first save any keys that you still need.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Apply(self, request, context):
-        """Applies a page, whatever the shards are here. Where a later page has been applied it changes no key, and still
-        counts as applied. Confirm a page only after a success.
+        """Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
+        already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
+        succeeded.
 
-        - CONDITION_FAILED, field "role": the namespace is no mirror, or no longer.
-        - CONDITION_FAILED, field "consumer_id": it follows another consumer, or this cluster was restored or recovered and
-        lacks changes that were confirmed. Create a new consumer and Follow it with `overwrite`.
-        - OUT_OF_SPACE: the nodes have no memory for it. Apply the pages of other ranges, and try again.
+        - CONDITION_FAILED with the field "role": the namespace is not a mirror.
+        - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
+        restored or recovered and has lost confirmed changes. Create a new consumer, and Follow it with `overwrite`.
+        - OUT_OF_SPACE: the nodes have no memory for the page. Apply the pages of other ranges, and then retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Status(self, request, context):
-        """How far a mirror has come. Also for a namespace that is no mirror. It costs a log entry in each shard.
+        """Reports a mirror's replication progress. You can also call it for a namespace that is not a mirror. Each call
+        writes a log entry in every shard.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Promote(self, request, context):
-        """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
-        minute; after an interruption the namespace refuses writes until the call is repeated.
+        """Makes the mirror writable. It stops accepting pages, renumbers the revisions of its keys, and returns once all
+        shards accept writes. The source does not have to be reachable. Allow a minute for the call. If it is interrupted,
+        the namespace refuses writes until you retry it.
 
-        The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-        handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
-        consumers that store, because neither jobs nor queues are mirrored.
+        You must check that the source is lost or has this cluster as its successor, or both sides will accept writes. For
+        a handover without data loss, you must also apply everything that the source has queued, end the rollouts there,
+        and wait for its consumers that store, because jobs and change queues are not mirrored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetSuccessor(self, request, context):
-        """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
-        queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
+        """Tells the source which cluster takes over from it, and returns once all its shards enforce that. Consumers can
+        still take the changes that are queued. `silence_ms` is refused if it is already set for a mirror in a cluster with
+        a different name.
 
-        Before it names another successor or none, the caller must check that the present one accepts no writes.
+        Before you change or remove the successor, you must check that the current one does not accept writes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """At a source with `silence_ms`: the mirror still follows. Call it several times in that time.
+        """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -191,13 +204,17 @@ def add_MirrorsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Mirrors(object):
-    """Call any node. All methods need the right `admin` on the namespace and feature level 4, and are safe to repeat.
+    """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
+    and feature level 4, and are safe to retry.
 
-    1. Create the namespace with the source's hashing and units, and at the source a consumer that `copies`. Follow.
-    2. Repeat: read the mirror's clock, Take a page at the source, Apply it here (also an empty one), Confirm it there.
-    3. Promote. Call SetSuccessor at the source: before, if it is alive, or else when it returns.
+    1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
+    `copies`. Then call Follow.
+    2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
+    at the source.
+    3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
+    comes back.
 
-    A namespace that is a mirror, or has a successor, refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
     """
 
     @staticmethod

@@ -31,7 +31,7 @@ if _version_not_supported:
 
 
 class PlacementStub(object):
-    """Any node answers these calls.
+    """Inspects and changes the layout of the cluster. You can call any node.
     """
 
     def __init__(self, channel):
@@ -183,74 +183,75 @@ class PlacementStub(object):
 
 
 class PlacementServicer(object):
-    """Any node answers these calls.
+    """Inspects and changes the layout of the cluster. You can call any node.
     """
 
     def GetMap(self, request, context):
-        """The shard map, as the answering node knows it.
+        """Returns the shard map, as the answering node knows it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListNodes(self, request, context):
-        """All nodes of the cluster, as the answering node sees them. Includes what the placement group stores about
-        them, if its leader answers within a second.
+        """Lists all nodes of the cluster, as the answering node sees them. The response includes their settings from the
+        placement group, if its leader answers within a second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListReplicas(self, request, context):
-        """The replicas on the answering node, with their Raft state.
+        """Lists the replicas on the answering node, with their Raft state.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListHotKeys(self, request, context):
-        """The keys that the answering node was asked for most within the last second.
+        """Lists the keys that were requested most often at the answering node during the last second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetNamespaceFigures(self, request, context):
-        """What each node has counted for a namespace. The answering node asks the others, and waits about a second for
-        them. Needs the right to monitor, or to read all keys of the namespace.
+        """Returns each node's statistics for a namespace. The answering node asks the others, and waits about a second for
+        them. Needs the MONITOR permission, or permission to read all keys of the namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetReadSample(self, request, context):
-        """One node's sample of the latest reads and writes of a namespace, up to about 5 MiB. It has no keys or values,
-        but a guessed key can be checked against it. So it needs the right to read all keys of the namespace.
+        """Returns one node's sample of the latest reads and writes in a namespace, up to about 5 MiB. The sample contains no
+        keys or values, but a guessed key can be checked against it, so you need permission to read all keys of the
+        namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeader(self, request, context):
-        """Transfers the leadership of a shard, or of the placement group, to another replica. Returns when that one
-        leads. Call the node that leads; others answer NOT_LEADER and name it.
+        """Transfers the leadership of a shard, or of the placement group, to another replica, and returns once that replica
+        leads. Call the current leader. Other nodes answer NOT_LEADER with the leader's address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchMap(self, request, context):
-        """The shard map now, and again after each change of its epoch.
+        """Streams the shard map: once immediately, and again whenever its epoch changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SplitShard(self, request, context):
-        """The calls below change the placement of the cluster. Any node accepts them and forwards them to the leader of
-        the placement group. It answers after a majority has confirmed that it still leads, so it knows all changes
-        acknowledged before. With `dry_run` a call returns what it would do and changes nothing. Splits, merges and
-        moves are carried out as plans: the answer names the plan, and GetPlan returns its progress.
+        """The calls below change the layout of the cluster. Any node accepts them and forwards them to the leader of the
+        placement group. The leader answers only after a quorum has confirmed its leadership, so it knows every change that
+        was acknowledged earlier. With `dry_run`, a call returns what it would do and changes nothing. Splits, merges and
+        moves run in the background as plans: the response identifies the plan, and GetPlan returns its progress.
 
         Splits a shard in two, on the same nodes.
         """
@@ -273,61 +274,63 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListPlans(self, request, context):
-        """Lists the splits, merges and moves that are running, or also those that have ended.
+        """Lists the splits, merges and moves that are in progress, and optionally those that have ended.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPlan(self, request, context):
-        """The progress of one plan.
+        """Returns the progress of one plan.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelPlan(self, request, context):
-        """Cancels a plan. Refused once the map has its new shards. If the logs of its old shards have decided for the
-        plan by then, it is completed anyway; see GetPlan.
+        """Cancels a plan. This is refused once the new shards are in the shard map. If the old shards have already committed
+        to the plan, it completes anyway, so check the result with GetPlan.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def InitCluster(self, request, context):
-        """Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
-        `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
-        certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
-        of a disk that is not mounted: the caller must be sure that the cluster is new.
+        """Bootstraps a new cluster (`holdfast cluster init`). Only an empty node that is waiting for its cluster serves this
+        call. The first of its `seeds` creates the cluster once all seeds have confirmed that they are empty, and the
+        others then join. You need the certificate of the user admin, or must call through admin.sock. A node that has data
+        refuses with CONDITION_FAILED. Nodes cannot detect a disk that is merely not mounted, so you must be sure that the
+        cluster really is new.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def JoinCluster(self, request, context):
-        """Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again.
+        """Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
+        answer.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddNode(self, request, context):
-        """Registers a node before it joins from this address, so that it gets these settings.
+        """Registers a node in advance, so that it gets these settings when it joins from this address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetNode(self, request, context):
-        """Changes the settings of a node: cordon, drain, weight, zone, labels.
+        """Changes a node's settings: cordon, drain, weight, zone and labels.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveNode(self, request, context):
-        """Removes a node that has no replica, not even of the placement group. Otherwise it is refused, and the error names
-        the next step.
+        """Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
+        is refused, and the error explains the next step.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -341,42 +344,44 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateNamespace(self, request, context):
-        """Creates a namespace with its first shards. Jobs that an earlier namespace of this name has left are deleted first.
-        While rights are on, the call is refused if the jobs cannot be read.
+        """Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
+        While access control is enabled, the call is refused if those jobs cannot be read.
 
-        Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
-        knows whether the owner is the same: if not, it must revoke them before the first write.
+        Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
+        the roles concerned. If the namespace has a different owner now, revoke them before the first write.
 
-        With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
+        With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+        with the same setting.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetNamespace(self, request, context):
-        """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+        """Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
 
-        A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
-        the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
+        A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
+        settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should
+        retry the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteNamespace(self, request, context):
-        """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
-        a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
-        `holdfast.jobs` is refused while it has any job.
+        """Deletes a namespace with all its keys and its finished jobs. The call fails with CONDITION_FAILED while the
+        namespace has an unfinished job (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore in
+        progress. `holdfast.jobs` cannot be deleted while it holds any job.
 
-        Other namespaces can be deleted while the jobs cannot be read. A job that is left does nothing in a new namespace
-        of this name. Rights that name the namespace stay, see CreateNamespace.
+        Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
+        namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPlanning(self, request, context):
-        """Policies, limits and pauses of the planner.
+        """Returns the planner's limits, and which of its policies are paused.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -390,22 +395,22 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ExplainPlanning(self, request, context):
-        """What the planner would do now, with reasons. Also why it does nothing.
+        """Shows what the planner would do now and why, or why it does nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetUpgrade(self, request, context):
-        """The active feature level, the programs of all nodes, and what a higher level waits for.
+        """Returns the active feature level, the version of each node, and what prevents a higher feature level.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FinalizeUpgrade(self, request, context):
-        """Activates the highest feature level that all nodes know. Older programs cannot be used afterwards. Refused
-        while a node is down. Safe to repeat.
+        """Activates the highest feature level that all nodes support. After that, you cannot go back to older versions. It is
+        refused while a node is down, and is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -563,7 +568,7 @@ def add_PlacementServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Placement(object):
-    """Any node answers these calls.
+    """Inspects and changes the layout of the cluster. You can call any node.
     """
 
     @staticmethod

@@ -31,7 +31,7 @@ if _version_not_supported:
 
 
 class RecoveryStub(object):
-    """Any surviving node answers these calls. It asks the other nodes itself.
+    """You can call any surviving node, which contacts the other nodes itself.
     """
 
     def __init__(self, channel):
@@ -58,26 +58,27 @@ class RecoveryStub(object):
 
 
 class RecoveryServicer(object):
-    """Any surviving node answers these calls. It asks the other nodes itself.
+    """You can call any surviving node, which contacts the other nodes itself.
     """
 
     def GetRecoveryPlan(self, request, context):
-        """What ApplyRecovery would do. Changes nothing. Needs the permission MONITOR.
+        """Shows what ApplyRecovery would do, without changing anything. Needs the MONITOR permission.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApplyRecovery(self, request, context):
-        """Gives up the lost nodes for ever, and lets every range serve again. It continues if the call ends. Safe to repeat.
-        A node that is cut off takes the others for lost. So first check that none of them answers you.
+        """Gives up the lost nodes permanently, and makes every range available again. The recovery continues even if the call
+        ends, and the call is safe to retry. A node that is merely cut off believes that the others are lost, so first
+        check that you cannot reach any of them yourself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StepRecovery(self, request, context):
-        """Only for calls between nodes.
+        """Internal: only nodes call this.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -110,7 +111,7 @@ def add_RecoveryServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Recovery(object):
-    """Any surviving node answers these calls. It asks the other nodes itself.
+    """You can call any surviving node, which contacts the other nodes itself.
     """
 
     @staticmethod

@@ -50,8 +50,8 @@ class TracingServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def ListSlowOperations(self, request, context):
-        """The latest operations on keys and devices that were slow. The answering node asks the others, and waits about a
-        second for them. Needs the permission MONITOR, or the right to read all keys of the namespace that is named.
+        """Lists the most recent slow operations on keys and devices. The answering node asks the other nodes, and waits about
+        a second for them. Needs the MONITOR permission, or permission to read all keys of the requested namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -30,7 +30,7 @@ function toItem(key: Binary, { value, revision, ttlMs }: Result): t.Item | undef
   return revision ? { key: toBuffer(key), value: value ?? NO_BYTES, revision, ttlMs: ttlMs || undefined } : undefined;
 }
 
-/** Returns at once: each call waits for a node within its own timeout. One client serves a whole process. */
+/** Returns immediately: each call waits for a node within its own timeout. One client serves a whole process. */
 export function connect(...options: [t.ConnectOptions?]): Holdfast {
   return new Holdfast(...options);
 }
@@ -130,7 +130,7 @@ export class Holdfast {
     return this.#cluster.batches.run(puts, call).then(() => {}); // `await` would hold the bytes of a refused batch
   }
 
-  /** Yields the keys with a prefix. Each page is consistent, but the whole is no snapshot. */
+  /** Yields the keys with a prefix. Each page is consistent, but the whole is not a snapshot. */
   async *scan(prefix: t.Bytes, ...options: [t.ReadOptions?]): AsyncGenerator<t.Item, void> {
     const read = check.last(options, check.READ);
     const range = Buffer.from(check.bytes(prefix, "prefix"));
@@ -170,7 +170,7 @@ export class Holdfast {
     }
   }
 
-  /** Yields the existing keys and then each change once, also when nodes fail. `close` ends the loop. */
+  /** Yields the existing keys and then each change once, even when nodes fail. `close` ends the loop. */
   async *watch(
     watched: { prefix: t.Bytes } | { key: t.Bytes },
     ...options: [t.WatchOptions?]

@@ -69,7 +69,7 @@ export class Devices {
     return this.#cluster.submit(new DeleteDevice(check.text(device, "device"), call), call);
   }
 
-  /** Yields what has changed in a section since a point, and then each change, also when nodes fail. */
+  /** Yields what has changed in a section since a point, and then each change, even when nodes fail. */
   async *watch(device: string, ...options: [t.DeviceWatchOptions?]): AsyncGenerator<t.DeviceEvent, void> {
     const { section, since = "", ...call } = check.last(options, WATCH_OPTIONS);
     const key = check.key(check.text(device, "device"), "device");

@@ -31,7 +31,7 @@ export type PutOptions = Ttl & DeleteOptions & { ifAbsent?: boolean; ifPresent?:
 export type IncrementOptions = Ttl & { by?: Integer; initial?: Integer; minimum?: Integer; maximum?: Integer };
 /**
  * Without the snapshot, only the changes after CAUGHT_UP are sure to come, and a watch that falls too far behind fails
- * with COMPACTED. The signal ends the loop, also while it waits; the iterator's `return` waits for the next event.
+ * with COMPACTED. The signal ends the loop, even while it waits; the iterator's `return` waits for the next event.
  * The timeout limits the waiting before the first CAUGHT_UP, except that for keys of the snapshot which do arrive.
  */
 export type WatchOptions = CallOptions & { snapshot?: boolean };

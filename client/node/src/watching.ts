@@ -55,7 +55,7 @@ export class Watch<Response> {
     const stop = () => {
       this.exchange?.cancel();
       this.wake();
-      release(); // also if the caller never asks for another event
+      release(); // even if the caller never asks for another event
     };
     const release = cluster.hold(stop);
     options.signal?.addEventListener("abort", stop);

@@ -329,7 +329,7 @@ class Group:
                 yield at, term, command[1:]
 
     def status(self) -> GroupStatus:
-        """The replica's current figures."""
+        """The replica's current statistics."""
         return GroupStatus(
             group=self.id,
             role=Role.STOPPED if self.stopped else self.engine.role,
@@ -675,7 +675,7 @@ class Group:
         if self.is_leader:
             self._node.on_leadership(False)
         self.is_leader = False
-        self.machine.role_changed(False)  # also if it never served: proposals may be queued in the machine
+        self.machine.role_changed(False)  # even if it never served: proposals may be queued in the machine
         self._election.start(self._node.clock.monotonic())
         self._proposals.fail_all(LeadershipLost("the leadership ended while the entry was under way"))
         self._barriers.fail_all(NotLeader(self.leader))

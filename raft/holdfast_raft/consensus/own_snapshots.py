@@ -101,7 +101,7 @@ class OwnSnapshots:
         return self._taking is not None and self._taking.wants_turn
 
     def _take_step(self, is_receiving: Callable[[], bool]) -> bool:
-        """Returns whether another step can follow at once."""
+        """Returns whether another step can follow immediately."""
         if self._taking is not None:
             self._taking.step()
         else:

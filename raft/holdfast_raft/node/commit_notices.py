@@ -6,7 +6,7 @@ the commit index in a heartbeat, but does not reply.
 
 A *patient* follower has nobody who waits for its state. It gets no notices. If it is also a *spare*, which
 the majority does not need, it gets the entries of all groups together, in a turn that happens anyway. All
-other followers get entries at once.
+other followers get entries immediately.
 """
 
 from __future__ import annotations

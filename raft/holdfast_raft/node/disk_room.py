@@ -93,7 +93,7 @@ class DiskRoom:
         self._sizes: dict[int, _Sizes] = {}
         self._sized_at = 0, 0
         self._need = 0
-        self._least = 0  # the space in which the states can go on for good
+        self._least = 0  # the space in which the states can continue for good
         self._claims: dict[int, int] = {}  # bytes of the snapshots that are being written, by group
         self._waiting: set[int] = set()
         self._failures: dict[int, _Failure] = {}
@@ -300,7 +300,7 @@ class DiskRoom:
             if abs(free - before) < self._reserve.piece_bytes:
                 break
         else:
-            if stored_bytes is not None:  # the last figure is better than a guess, which may put the node out
+            if stored_bytes is not None:  # the last value is better than a guess, which may put the node out
                 return
         self.limit_bytes = min(before, free) + used
 

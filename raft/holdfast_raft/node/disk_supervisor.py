@@ -80,7 +80,7 @@ class DiskSupervisor:
 
     Attributes:
         on_wal_thread, on_file_thread: as those of the `Runner`.
-        probe: as `on_file_thread`, also while the disk is suspended.
+        probe: as `on_file_thread`, even while the disk is suspended.
         fault: why the disk is of no use now, as a sentence. '': it works, however slowly.
         refusal: why the node takes no entries now. '': it does.
         is_lagging, is_slow: see above. Both are true during a fault.

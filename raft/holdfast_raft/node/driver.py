@@ -251,7 +251,7 @@ class Driver:
         return self._copies.start(group, source, machine, from_nodes, bytes_per_s, state_position, applied)
 
     def drop_copy(self, group: int) -> None:
-        """Ends a copy for ever and removes its files, also if an earlier process started it. Idempotent."""
+        """Ends a copy for ever and removes its files, even if an earlier process started it. Idempotent."""
         self._copies.drop(group)
 
     def unfinished_copies(self) -> dict[int, int]:

@@ -91,11 +91,11 @@ def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None
 def ways_out(directory: object) -> str:
     """What an operator can do about a node whose WAL or snapshots are damaged."""
     return (
-        "This node promised to keep that data, so it does not start without it. If you have the files exactly"
-        " as they were when it stopped, restore them; an older copy does not help. Otherwise start all other"
-        " nodes, and run `holdfast cluster health`. If every shard has a majority without this node, run"
-        f" `holdfast node reset --data {directory}`: it sets the directory aside, so the node can join as"
-        " a new one. If a shard has no majority without it, as in a cluster of one node, run"
-        f" `holdfast node reset --data {directory} --salvage`: it keeps what can still be read, and names the"
-        " next steps"
+        "This node promised to keep that data, so it does not start without it. If you have the files"
+        " exactly as they were when it stopped, restore them; an older copy does not help. Otherwise start"
+        " all other nodes, and run `holdfast cluster health`. If every shard has a majority without this"
+        f" node, run `holdfast node reset --data {directory}`: it sets the directory aside, so the node can"
+        " join as a new one. If a shard has no majority without it, as in a cluster of one node, run"
+        f" `holdfast node reset --data {directory} --salvage`: it keeps what can still be read, and prints"
+        " the next steps"
     )

@@ -112,7 +112,8 @@ class Replicas:
         if note is not None and note.index > max(new.created.base_index, snapshot.index if snapshot else 0):
             new.stop(
                 f"the WAL has lost synced entries: it once held entry {note.index} of this group, which is"
-                f" now created again at {new.created.base_index}. Restart the node: it names the way out"
+                f" now created again at {new.created.base_index}. Restart the node: it will explain how to"
+                " recover"
             )
 
     def _add(self, created: Created, journal: Journal, machine: StateMachine, applied_index: int) -> Group:

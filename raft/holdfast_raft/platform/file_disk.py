@@ -6,7 +6,7 @@ Invariants:
 - Preallocated files are overwritten in place, also on btrfs. By default btrfs writes changed blocks to a new
   place, which can fail on a full disk although the file has its size.
 
-This module never repeats a failed sync, because the kernel may have dropped the data (Rebello et al., "Can
+This module never retries a failed sync, because the kernel may have dropped the data (Rebello et al., "Can
 Applications Recover from fsync Failures?", ATC 2020). It does not lock the directory; the node does.
 """
 
@@ -27,7 +27,7 @@ GONE = "gone"
 """Folder for files that are being removed."""
 _UNLIMITED_BYTES = 1 << 50  # of a file system that reports no size; only a failed write shows its end
 _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
-_HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one at once
+_HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one now
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
 _VECTOR_PIECES_MAX = 512  # IOV_MAX is 1024 on Linux
 

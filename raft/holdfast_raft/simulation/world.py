@@ -154,7 +154,7 @@ class World:
         machine.rate = rate
 
     def suspend(self, node: int) -> None:
-        """As `pause`, and its monotonic clock stands still. The others go on."""
+        """As `pause`, and its monotonic clock stands still. The others continue."""
         self.pause(node)
         machine = self.machines[node]
         if machine.stands_at is None:

@@ -52,7 +52,7 @@ class SnapshotPace:
     def work(self, step: Callable[[], bool], timers: Timers, rest_factor: float) -> None:
         """Takes steps until the slice is used up.
 
-        step: returns whether another one can follow at once.
+        step: returns whether another one can follow immediately.
         rest_factor: a rest is this many times as long as the work before it. Groups that wait shorten it,
             because their logs grow meanwhile. They leave half of the loop's time to other work.
         """

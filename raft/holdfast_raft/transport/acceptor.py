@@ -172,7 +172,7 @@ class Acceptor:
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", why)
             address = self._rules.hello.address
             raise _RefusedError(Goodbye(why, lasting=True, other_cluster=address, recovered_as=recovered_as))
-        is_foreign = self._rules.proof_of_other_cluster(hello)  # also if its certificate has ended
+        is_foreign = self._rules.proof_of_other_cluster(hello)  # even if its certificate has ended
         if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)
         objection = objection or self._rules.objection(hello)
@@ -184,7 +184,7 @@ class Acceptor:
         if objection:
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", objection)
             address = self._rules.hello.address if is_foreign else ""
-            epoch = self._owner.epoch_without(hello)  # also if its certificate was revoked with it
+            epoch = self._owner.epoch_without(hello)  # even if its certificate was revoked with it
             raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address, epoch_without=epoch))
 
     async def _check_identity(self, stream: PeerStream, hello: Hello) -> None:

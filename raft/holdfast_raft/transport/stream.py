@@ -143,7 +143,7 @@ class PeerStream(asyncio.Protocol):
 
     @property
     def is_closed_by_peer(self) -> bool:
-        """Whether the peer has closed the connection. Works also while nothing is read from it."""
+        """Whether the peer has closed the connection. Works even while nothing is read from it."""
         if self._is_closed or self._transport.is_closing():
             return True
         return operating_system.is_closed_by_peer(self._transport.get_extra_info("socket"))

@@ -119,7 +119,7 @@ class Hello(_message.Message):
     call_proof: _builtins.bytes
     """SHA-256 of the secret that the sender's process adds to its gRPC calls, which proves that they are a node's."""
     admits_strangers: _builtins.bool
-    """Other machines can connect to it without a certificate, so it is open to them while rights are off."""
+    """Other machines can connect to it without a certificate, so it is open to them without access control."""
     met_node: _builtins.int
     """The node that `met` is about: another one may answer at its address. 0: none, or an older version."""
     cluster_incarnation: _builtins.int

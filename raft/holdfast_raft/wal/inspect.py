@@ -1,6 +1,6 @@
 """Reads a WAL without changing it, for `holdfast wal dump` and `holdfast wal verify`.
 
-The node may be running and change the files during the read. Therefore `verify` repeats a read that found
+The node may be running and change the files during the read. Therefore `verify` retries a read that found
 damage. Use it with a ReadOnlyDisk.
 """
 

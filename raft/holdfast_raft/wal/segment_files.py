@@ -3,8 +3,8 @@
 Invariants:
 - The spare exists, preallocated and in a synced directory, before its first record is written. So a full disk
   is noticed one segment early, and there is still room for votes.
-- A write that found no room can be repeated (NoRoom), because no sync has covered it. A failed sync is never
-  repeated.
+- A write that found no room can be retried (NoRoom), because no sync has covered it. A failed sync is never
+  retried.
 - A record is written only within the durable size of its file. So no crash leaves a file that ends within a
   record.
 
@@ -41,7 +41,7 @@ class Chunk(NamedTuple):
 
 
 class NoRoom(OSError):
-    """The disk had no room for a write. Everything synced before is safe, and the write can be repeated."""
+    """The disk had no room for a write. Everything synced before is safe, and the write can be retried."""
 
 
 class SegmentFiles:

@@ -15,8 +15,8 @@ At open, all that was durable is there, or the start fails:
 - Damage: unreadable bytes below the highest mark mean that synced data is lost, and so does a segment that is
   cut short or missing. `open` raises WalDamaged.
 
-A failed sync is never repeated, because the kernel may have dropped the data: SyncJob.run raises and the
-owner ends the process. A write that found no room can be repeated (`postpone`), because no sync has covered
+A failed sync is never retried, because the kernel may have dropped the data: SyncJob.run raises and the
+owner ends the process. A write that found no room can be retried (`postpone`), because no sync has covered
 it.
 
 The class starts no thread. It keeps no entries in memory, except those read at open (`recovered`).

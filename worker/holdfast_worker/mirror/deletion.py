@@ -35,7 +35,7 @@ def detached_advice(name: str) -> str:
 async def delete(
     clusters: Clusters, names: tuple[str, ...], source: str | None, *, force: bool
 ) -> list[Deleted]:
-    """source: its name, if not as at the creation. force: also without the other side."""
+    """source: its name, if not as at the creation. force: even without the other side."""
     found = []
     for name in names:
         ours, stored = await clusters.here(name).describe() or Namespace(name=name), await clusters.job(name)

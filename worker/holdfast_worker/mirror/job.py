@@ -26,7 +26,7 @@ CHECK_S: Final = 0.5
 CHECK_BEATS: Final = 3
 """A check costs a log entry in each shard of the mirror, as a beat does."""
 FIGURES_S: Final = 5.0
-"""The figures of a queue may show a copy for this long after its end."""
+"""The statistics of a queue may show a copy for this long after its end."""
 TELL_S: Final = 0.25
 CONNECT_S: Final = 3.0
 RENEW_S: Final = 1.0
@@ -183,7 +183,7 @@ class _Job:
             return ""
         namespace = self._mirror.namespace
         if source.peer == self._settings.successor:
-            advice = f"If it was interrupted, repeat `holdfast mirror promote {namespace} --planned`"
+            advice = f"If it was interrupted, run `holdfast mirror promote {namespace} --planned` again"
             return f"a handover has begun, and neither side accepts writes. {advice}"
         return (
             f"the source has the successor {source.peer}, whose changes do not come here. To follow that:"
@@ -201,7 +201,9 @@ class _Job:
         elif source.incarnation != settings.incarnation:
             cause = "the source was restored, recovered or created again, and may have lost keys"
         elif found is None:
-            raise RetryError(f"the source has no namespace {namespace}, or gives this worker no right to it")
+            raise RetryError(
+                f"the source has no namespace {namespace}, or gives this worker no permission on it"
+            )
         elif consumer := consumer_in(found, settings):
             self._has_seen_consumer = True
             return consumer
@@ -256,7 +258,7 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror):
         return f"the old primary's address now leads to cluster {source.peer}"
     if found is None:
-        return f"the old primary has no namespace {source.namespace}, or gives no right to it"
+        return f"the old primary has no namespace {source.namespace}, or grants no permission on it"
     role = found.mirror.role
     # A cluster that was built again may have drawn another home for the namespace of the same owner.
     is_other = settings.source_home not in (None, found.home) and source.incarnation == settings.incarnation

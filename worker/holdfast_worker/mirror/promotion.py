@@ -94,12 +94,12 @@ async def _checked(clusters: Clusters, name: str, given: str | None, *, planned:
     found = await here.describe()
     if found is None or not found.mirror.role:
         raise refusal(
-            f"{name} is no mirror in this cluster: run the command against the cluster that has the copy"
+            f"{name} is not a mirror in this cluster: run the command against the cluster that has the copy"
         )
     if found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
         if not force:
             raise refusal(
-                f"{name} here is the source of {found.mirror.peer}, and no mirror. If that one was promoted,"
+                f"{name} here is the source of {found.mirror.peer}, not a mirror. If that one was promoted,"
                 " the way back is `holdfast mirror reverse`. If it is lost, or was not promoted, add --force"
             )
         return Mirror(here, found, None)
@@ -188,7 +188,7 @@ async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
             f" run `holdfast rollout abort {job.name} -n {mirror.name}` or `undo` there"
         )
     if why := await unstored(mirror.source):
-        state = "" if is_writable else ". The source refuses writes until you repeat this command"
+        state = "" if is_writable else ". The source refuses writes until you run this command again"
         raise refusal(f"{why}{state}")
 
 
@@ -206,7 +206,7 @@ async def _hand_over(mirrors: list[Mirror]) -> None:
         if (
             isinstance(problem, HoldfastError) and problem.field == "role"
         ):  # so to give up would open both sides
-            raise ProcedureError(f"another command is at work: {problem}. Run this one again") from None
+            raise ProcedureError(f"another command is in progress: {problem}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
         raise UnfinishedError(
             f"the handover is not complete, and the source may refuse writes: {problem}. Run this command"

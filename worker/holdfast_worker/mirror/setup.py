@@ -1,6 +1,6 @@
 """Sets a mirror up, in either direction. See procedures.py.
 
-All namespaces are checked before one is changed. Each step is safe to repeat, so the same command continues
+All namespaces are checked before one is changed. Each step is safe to retry, so the same command continues
 after an interruption.
 """
 
@@ -136,7 +136,7 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
         )
     check_level(source, "the source")
     if (theirs := await source.describe()) is None:
-        raise refusal(f"the source {asked.source} has no namespace {name}, or gives you no right to it")
+        raise refusal(f"the source {asked.source} has no namespace {name}, or gives you no permission on it")
     pair = _Pair(source, here, theirs, await here.describe(), await clusters.job(name))
     if pair.stored is None and await clusters.jobs.get(name, KIND):
         raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
@@ -163,8 +163,8 @@ def _source_problem(pair: _Pair, asked: Asked) -> str:
     name, mirror = pair.here.namespace, pair.theirs.mirror
     if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         return (
-            f"{name} at {asked.source} is itself a mirror, of {mirror.peer}. Mirrors form no chain and no"
-            " circle: follow the primary, or promote that mirror first"
+            f"{name} at {asked.source} is itself a mirror, of {mirror.peer}. Mirrors cannot form a chain or"
+            " a cycle: follow the primary, or promote that mirror first"
         )
     if mirror.role == Role.ROLE_SUPERSEDED:
         return (
@@ -172,8 +172,8 @@ def _source_problem(pair: _Pair, asked: Asked) -> str:
         )
     if asked.reverses and mirror.role != Role.ROLE_PROMOTED and not pair.is_following:
         return (
-            f"{name} at {asked.source} is no promoted mirror. Run `mirror reverse` against the old primary,"
-            " with --from the promoted side"
+            f"{name} at {asked.source} is not a promoted mirror. Run `mirror reverse` against the old"
+            " primary, with --from the promoted side"
         )
     if asked.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.lease_ms:
         return f"{name} at {asked.source} depends on {mirror.peer}: only one mirror can have --fence-after"

@@ -94,7 +94,7 @@ class Side:
         return sorted(shard.start for shard in answer.map.shards if shard.start)
 
     async def describe(self) -> placement_pb2.Namespace | None:
-        """Its settings, size and consumers. None: it does not exist, or the caller has no right to it."""
+        """Its settings, size and consumers. None: it does not exist, or the caller may not see it."""
         answer = await self.admin.list_namespaces(placement_pb2.ListNamespacesRequest())
         return next((each for each in answer.namespaces if each.name == self.namespace), None)
 

@@ -235,7 +235,8 @@ class Actions:
     def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
         """The patches to store, and those that `accepted` names.
 
-        Firmware acknowledges a value by repeating or deleting it beside its report, which needs no right.
+        Firmware acknowledges a value by repeating or deleting it beside its report, which needs no
+        permission.
         """
         state, shown = {name: patch for name, patch in request.state.items() if patch != {}}, request.state
         if "desired" in state and "desired" not in self._settings.allow:

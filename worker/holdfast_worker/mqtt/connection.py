@@ -51,7 +51,7 @@ _NOT_AUTHORIZED: Final = 0x87
 _OF_THE_MESSAGE: Final = (0x80, 0x83, 0x90, 0x95, 0x99)
 """Refusals that a new connection would get again, so one device could stop all. 0x95: too large."""
 _CLOSED_AT_ONCE: Final = (
-    "has closed the connection at once: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
+    "has closed the connection immediately: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
 )
 
 log = logging.getLogger(__name__)
@@ -300,7 +300,7 @@ class Connection(asyncio.Protocol):
         self._backlog_bytes -= size
         cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
         if cause and code not in _OF_THE_MESSAGE:
-            advice = ". Check the rights of the bridge's user" if code == _NOT_AUTHORIZED else ""
+            advice = ". Check the permissions of the bridge's user" if code == _NOT_AUTHORIZED else ""
             self._fail(f"refuses a message to {topic[:200]}: {cause}{advice}")
             return
         if cause:

@@ -130,7 +130,7 @@ class _Bridge:
         connection.publish(f"{prefix}/{NOBODY}/shadow/get", b"")
         await connection.expect(
             self._requests.has_received,
-            f"delivers nothing below {prefix}/: check the rights of the bridge's user",
+            f"delivers nothing below {prefix}/: check the permissions of the bridge's user",
         )
         was_lost = bool(run.state) and (run.state.get("broker") == "lost" or not connection.has_session)
         self._tasks.create_task(self._notices.follow())

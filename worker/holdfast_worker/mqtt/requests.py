@@ -31,7 +31,7 @@ WAITING_MAX: Final = 2 * UNACKNOWLEDGED_MAX
 """The broker holds back requests with QoS 1 before this is reached."""
 WAITING_BYTES_MAX: Final = 64 << 20
 PATIENCE_S: Final = 45.0
-"""With a cluster that does not answer. A document recognizes a repeat for a minute."""
+"""With a cluster that does not answer. A document recognizes a retry for a minute."""
 LEVEL_CHARS_MAX: Final = 4000
 """No name has a longer spelling. The topic of an answer to more might exceed the limit of MQTT."""
 ALONE_S: Final = 15.0

@@ -1,8 +1,8 @@
 """Knows the things that are revoked by name. The bridge neither serves nor hears them.
 
 Invariants:
-- The bridge runs only while a node confirms the list. Nodes answer from their own copy of the rights, so an
-  outage of the placement group does not stop it.
+- The bridge runs only while a node confirms the list. Nodes answer from their own copy of the permissions, so
+  an outage of the placement group does not stop it.
 - A node with an older copy never lets a thing in again.
 
 The bridge sees no certificate. The broker refuses single ones, by the list of `holdfast certs crl`.
@@ -22,11 +22,11 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_worker.run import RetryError, Run
 
 WAIT_MS: Final = 1000
-"""The node answers immediately when the rights change, and otherwise after this time."""
+"""The node answers immediately when the permissions change, and otherwise after this time."""
 ANSWER_S: Final = 8.0
-"""A node that doubts its rights holds calls for up to 4 s."""
+"""A node that doubts its permissions holds calls for up to 4 s."""
 PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
-"""Between calls. An older release, or a node with older rights, does not wait and sends the whole list."""
+"""Between calls. An older release, or a node with older permissions, sends the whole list immediately."""
 
 
 class Revocations:
@@ -74,7 +74,7 @@ class Revocations:
         try:
             return await admin_of(self._run.client).list_revocations(request, timeout_s=ANSWER_S)
         except HoldfastError as problem:
-            message = f"it serves no device while it cannot learn which are revoked: {problem}"
+            message = f"it serves no device until it can find out which devices are revoked: {problem}"
             if problem.reason is Reason.PERMISSION_DENIED:
-                message += ". Admin on the namespace is enough once all nodes are upgraded"
+                message += ". The admin permission on the namespace is enough once all nodes are upgraded"
             raise RetryError(message) from None

@@ -62,7 +62,7 @@ class UnknownEntryError(ValueError):
 
 
 class Run(NamedTuple):
-    """The operations of one frame in a batch. Session b'': repeated writes are not recognised."""
+    """The operations of one frame in a batch. Session b'': retried writes are not recognised."""
 
     session: bytes
     answered_below: int

@@ -8,7 +8,7 @@ Invariants:
 - The first bucket starts at b''.
 - A bucket with more than BUCKET_KEYS_MAX keys is split immediately. Two neighbours that together hold at most
   a quarter of that are joined when one of them shrinks.
-- The exception is the only bucket of a short queue of changes, which may be 16 times as large. Its keys
+- The exception is the only bucket of a short change queue, which may be 16 times as large. Its keys
   come and go in batches, so a replica need not sort them or look for their buckets.
 - `deadlines` has exactly the deadlines of the records.
 - Results depend on the keys alone, never on the bounds of the buckets or the order in which keys were
@@ -123,7 +123,7 @@ class Buckets:
         return record
 
     def set_all(self, records: dict[bytes, bytes]) -> None:
-        """As `set` for each. For a queue of changes: see the invariants."""
+        """As `set` for each. For a change queue: see the invariants."""
         if self.deadlines.count or marks_of(records):
             for key, record in records.items():
                 self.set(key, record)
@@ -161,7 +161,7 @@ class Buckets:
     def remove_up_to(self, start: bytes, end: bytes, revision: int) -> int:
         """Removes the records of [start, end) that are not newer than the revision. Returns how many.
 
-        For a queue of changes: see the invariants.
+        For a change queue: see the invariants.
         """
         before, buckets, header_of = self.key_count, self.overlapping(start, end), HEADER.unpack_from
         for bucket in buckets:

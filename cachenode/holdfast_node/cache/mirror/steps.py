@@ -58,7 +58,7 @@ def decode_step(step: pb.MirrorStep, span: KeyRange, units: Units | None) -> Mir
     if span.is_empty():
         raise DecodeError("page.places", "must start before its end")
     if step.action not in pb.MirrorStep.Action.values():
-        raise DecodeError("mirror_step.action", f"is none this version knows: {step.action}")
+        raise DecodeError("mirror_step.action", f"is not known to this version: {step.action}")
     if max(step.revision, step.complete_ms, step.asked_ms) > NUMBER_MAX:
         raise DecodeError("page", "has a revision or a time above 2^62")
     if len(step.changes) > limits.SCAN_ITEMS_MAX:

@@ -274,7 +274,10 @@ def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
     if (queue := space.queues.get(page.consumer)) is None:
         return _NO_CONSUMER
     if page.revision > space.revision:
-        message = f"is {page.revision}, but the shard has only reached {space.revision}: it is of no page"
+        message = (
+            f"is {page.revision}, but the shard has only reached {space.revision}: it does not come from a"
+            " page"
+        )
         return OpResult(int(Reason.INVALID), message=message, field="confirm.revision")
     is_of_page = page.revision or page.lease_ms is None
     if page.reader and is_of_page and not queue.leases.holds(op.range, page.reader, page.revision):

@@ -89,7 +89,7 @@ export async function call(method, request = {}, options = {}) {
   }
 }
 
-/** Calls a method that changes something. It is refused while the console is read-only, and never repeated. */
+/** Calls a method that changes something. It is refused while the console is read-only, and never retried. */
 export async function change(method, request, options) {
   if (!isUnlocked()) throw new ApiError("locked", "The console is read-only. Unlock it and try again.");
   return await call(method, request, options);

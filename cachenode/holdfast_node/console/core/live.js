@@ -81,7 +81,7 @@ export function useCall(method, request = {}, { timeoutMs, ...options } = {}) {
 
 /**
  * The answers of a query in the last five minutes, as `{at, ...pick(data)}`. Changed `inputs` empty it.
- * A status counts once, at the time when its figures were gathered.
+ * A status counts once, at the time when its statistics were gathered.
  */
 export function useHistory(query, pick, inputs = []) {
   const kept = useMemo(() => ({ points: [] }), [JSON.stringify(inputs)]);

@@ -1,5 +1,5 @@
 // Who uses the console, and whether it is unlocked.
-// The lock guards against slips. What a caller may do is decided by the node, from the caller's rights.
+// The lock guards against slips. What a caller may do is decided by the node, from the caller's permissions.
 import { Store, stored, useStore } from "./store.js";
 
 export const UNLOCK_MINUTES = 5;

@@ -128,7 +128,7 @@ function Boundary({ view, children }) {
   useEffect(() => error && reset(), [view]);
   if (!error) return children;
   return html`<${Page} title="This page has failed">
-    <${Empty} icon="warn" tone="warn" title="The console has met a defect of its own">
+    <${Empty} icon="warn" tone="warn" title="The console has hit a bug">
       <${Sentence} value=${String(error)} />
       <${Button} icon="refresh" onClick=${() => location.reload()}>Reload<//>
     <//>

@@ -30,7 +30,7 @@ export function Login({ error }) {
           <${Field} label="API token" type="password" value=${entered} onInput=${setEntered} error=${problem}
             hint="It is kept until you close this tab." />
           <${Button} type="submit" kind="primary" busy=${login.isBusy}>Log in<//>
-          ${!token.value && identity.value && html`<${Button} onClick=${() => refusal.set(null)}>Go on without a token<//>`}
+          ${!token.value && identity.value && html`<${Button} onClick=${() => refusal.set(null)}>Continue without a token<//>`}
         <//>
       <//>
       <p class="muted">An administrator can create a token for you:</p>

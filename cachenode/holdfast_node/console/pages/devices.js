@@ -210,7 +210,7 @@ export function DevicesPage({ params }) {
     return html`<${Device} key=${href("devices", params)} namespace=${namespace} device=${device} />`;
   }
   const empty = html`<${Empty} icon="devices" title="No namespace for devices">
-    <p>Devices need a namespace that never evicts, and you need the right to read it.</p>
+    <p>Devices need a namespace that never evicts, and you need permission to read it.</p>
     <${Command} words="namespace create fleet --hashed --noevict" />
   <//>`;
   const fleet = ({ namespace, prefix }) => {

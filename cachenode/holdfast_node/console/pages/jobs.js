@@ -46,7 +46,7 @@ function phaseBadges(job) {
 }
 
 const unsafe = (risks) =>
-  `It can store wrong rows: ${risks.join(". ")}. Repeat the command that created it with \`--replace\`.`;
+  `It can store wrong rows: ${risks.join(". ")}. Run the command that created it again, with \`--replace\`.`;
 
 function progress({ phase, doing, done, total, setAside, problem, risks, sinceMs }) {
   // What a job has last reported is over once it is done.

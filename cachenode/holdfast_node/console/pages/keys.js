@@ -115,7 +115,7 @@ export function KeysPage({ params }) {
   if (params.key) {
     return html`<${Key} key=${href("keys", params)} namespace=${params.namespace ?? "default"} name=${params.key} />`;
   }
-  const empty = html`<${Empty} icon="lock" title="You do not have the right to read keys" />`;
+  const empty = html`<${Empty} icon="lock" title="You do not have permission to read keys" />`;
   const browser = ({ namespace, prefix }) =>
     html`<${Browser} key=${namespace} namespace=${namespace} prefix=${prefix} pattern=${params.pattern} />`;
   return html`<${ScopedPage} page="keys" title="Keys" params=${params} usual="default"

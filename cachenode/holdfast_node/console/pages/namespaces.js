@@ -61,15 +61,15 @@ function list({ namespaces = [], rates }, filter) {
   const rows = namespaces.filter((row) => nameOf(row).includes(filter.trim().toLowerCase()));
   const empty = namespaces.length
     ? html`<${Empty} icon="search" title="No namespace has this in its name" />`
-    : html`<${Empty} icon="lock" title="You have no right in any namespace" />`;
+    : html`<${Empty} icon="lock" title="You have no permission on any namespace" />`;
   return html`
-    ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">A node has given no figures, so the rates lack its share.<//>`}
+    ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">A node has reported no statistics, so the rates are incomplete.<//>`}
     ${rates && !filter && html`<${Summary} namespaces=${namespaces} total=${rates} />`}
     <${Card} flush><${Table} label="Namespaces" columns=${COLUMNS} rows=${rows} rowKey=${nameOf} empty=${empty} /><//>
     ${rates && !filter && jobsRemark(rows) && html`<p class="muted small">${jobsRemark(rows)}</p>`}
     ${
       rows.some((row) => !row.rates) &&
-      html`<p class="muted small">Figures need the role <code>monitor</code>, or the right to read all keys of a namespace.</p>`
+      html`<p class="muted small">Statistics need the role <code>monitor</code>, or permission to read all keys of a namespace.</p>`
     }
   `;
 }
@@ -77,7 +77,7 @@ function list({ namespaces = [], rates }, filter) {
 function AllNamespaces({ filter = "" }) {
   const search = html`<${Field} label="Filter by name" hideLabel type="search" placeholder="Filter by name" value=${filter}
     onInput=${(value) => setParams({ filter: value })} />`;
-  return html`<${Page} title="Namespaces" description="Sets of keys, each with its own limits and rights." actions=${search}>
+  return html`<${Page} title="Namespaces" description="Sets of keys, each with its own limits and permissions." actions=${search}>
     <${Loaded} query=${useStatus()}>${(status) => list(status, filter)}<//>
   <//>`;
 }

@@ -129,11 +129,11 @@ function FirstSteps() {
 function Overview({ data, history }) {
   const { findings, nodes, rates, namespaces = [] } = data;
   if (!nodes && namespaces.length === 0) {
-    return html`<${Card}><${Empty} icon="lock" title="You have no rights in this cluster">
+    return html`<${Card}><${Empty} icon="lock" title="You have no permissions in this cluster">
       <p>An administrator can give you some with <code>holdfast role grant</code>.</p>
     <//><//>`;
   }
-  const hasRates = Boolean(rates); // they need the right to monitor, or to read a whole namespace
+  const hasRates = Boolean(rates); // they need permission to monitor, or to read a whole namespace
   const isEmpty = nodes && !findings && total(namespaces, "keys") + total(namespaces, "uncountedShards") === 0;
   const chart = (title, series, write) =>
     html`<${Card} title=${title} description=${(rates?.isPartial || history.isPartial) && "Not from all nodes"}>

@@ -47,8 +47,8 @@ const COLUMNS = [
 
 function Rollouts() {
   const query = useList("Rollouts/List", { allNamespaces: true }, "rollouts", ROLLOUT_PAUSE_MS);
-  const closed = html`<${Empty} icon="lock" title="You do not have the right to see rollouts">
-    It takes the right admin on their namespace. The page of a device names the rollouts that have changed it.
+  const closed = html`<${Empty} icon="lock" title="You do not have permission to see rollouts">
+    You need the admin permission on their namespace. A device's page lists the rollouts that have changed it.
   <//>`;
   const none = html`<${Empty} icon="rollouts" title="No rollouts">
     <p>You see the rollouts of the namespaces that you administer.</p>

@@ -70,7 +70,7 @@ function AllShards({ status, params: { namespace, troubled } }) {
   const chosen = status.shards.filter((shard) => !namespace || shard.namespace === namespace);
   if (chosen.length === 0) {
     return html`<${Nothing} icon="shards" title="No shards">
-      ${namespace ? "This namespace does not exist, or you have no right in it." : "You have no right in any namespace."}
+      ${namespace ? "This namespace does not exist, or you have no permission on it." : "You have no permission on any namespace."}
     <//>`;
   }
   const shards = troubled ? chosen.filter((shard) => !isHealthy(shard)) : chosen;
@@ -118,7 +118,7 @@ function Replicas({ status, shard }) {
 
 function factsOf(status, shard) {
   const leader = ["Leader", leaderOf(shard)];
-  if (!shard.namespace) return [leader, ["Stores", "The map, nodes, plans and rights"]];
+  if (!shard.namespace) return [leader, ["Stores", "The map, nodes, plans and permissions"]];
   const own = status.shards.filter((each) => each.namespace === shard.namespace);
   const neighbour = (label, step) => {
     const other = own[own.indexOf(shard) + step];
@@ -139,7 +139,7 @@ function factsOf(status, shard) {
 function OneShard({ status, shard }) {
   if (!shard) {
     return html`<${Nothing} icon="search" title="No such shard">
-      A split, merge or move gives a shard a new number: see <a href=${href("plans")}>Plans</a>. Or you have no right in
+      A split, merge or move gives a shard a new number: see <a href=${href("plans")}>Plans</a>. Or you have no permission on
       its namespace.
     <//>`;
   }

@@ -173,8 +173,8 @@ export function SlowPage({ params }) {
     ${filter("Namespace", "namespace", namespace, choices, (name) => name || "All namespaces")}
     ${nodes.length > 0 && filter("Node", "node", node, ["", ...nodes.map(({ id }) => String(id))], (id) => (id ? `Node ${id}` : "All nodes"))}
   `;
-  const denied = () => html`<${Nothing} icon="lock" title="You do not have the right to see slow operations">
-    They need the role <code>monitor</code>, or the right to read all keys of a namespace.
+  const denied = () => html`<${Nothing} icon="lock" title="You do not have permission to see slow operations">
+    They need the role <code>monitor</code>, or permission to read all keys of a namespace.
   <//>`;
   const thresholdMs = query.data?.thresholdMs;
   return html`<${Page} title="Slow operations" actions=${isAllowed && filters}

@@ -1,4 +1,4 @@
-// The page "Users": users, roles and API tokens for administrators, and for everybody their own rights.
+// The page "Users": users, roles and API tokens for administrators, and for everybody their own permissions.
 
 import {
   Badge,
@@ -35,7 +35,7 @@ function rightsOf({ rights = [] }) {
     <b>${format.words(permission, "PERMISSION")}</b> in ${namespace === "*" ? "all namespaces" : namespace}
     ${prefix && html`, on keys that begin with <${Text} mono value=${textOf(prefix)} />`}
   </p>`;
-  return rights.length > 0 ? rights.map(line) : html`<span class="absent">no rights</span>`;
+  return rights.length > 0 ? rights.map(line) : html`<span class="absent">no permissions</span>`;
 }
 
 function Expiry({ expiresMs }) {
@@ -57,7 +57,7 @@ const VIEWS = [
     name: "roles",
     label: "Roles",
     command: "role create support",
-    columns: [byName("Role"), { title: "Rights", wide: true, cell: (role) => rightsOf(role) }],
+    columns: [byName("Role"), { title: "Permissions", wide: true, cell: (role) => rightsOf(role) }],
   },
   {
     name: "tokens",
@@ -116,7 +116,7 @@ export function UsersPage({ params }) {
   if (!identity) return html`<${Page} title="Users"><${Loading} /><//>`;
   if (!administers(identity, "*")) {
     return html`<${Page} title="Users" description="Only administrators see the other users.">
-      <${Card} title="Your rights" description=${text(identity.user)}>${rightsOf(identity)}<//>
+      <${Card} title="Your permissions" description=${text(identity.user)}>${rightsOf(identity)}<//>
     <//>`;
   }
   const view = VIEWS.find((each) => each.name === params.view) ?? VIEWS[0];
@@ -128,8 +128,8 @@ export function UsersPage({ params }) {
   return html`<${Page} title="Users" description="Who may do what. The command line changes it.">
     ${
       !identity.enabled &&
-      html`<${Notice} tone="warn" title="Rights are off">
-        Whoever reaches a node may do everything. <code>holdfast auth enable</code> turns them on.
+      html`<${Notice} tone="warn" title="Access control is off">
+        Anyone who can reach a node may do everything. <code>holdfast auth enable</code> turns it on.
       <//>`
     }
     <${Tabs} label="Users, roles and tokens" items=${tabs} />

@@ -119,7 +119,7 @@ export function Chart({ label, points, series, write = format.compact, max, heig
       <span class="swatch" />${line.label} <b>${write(shown(columns[index + 1]))}</b>
     </li>`;
   const isBlank = columns.slice(1).every((values) => values.every((value) => value === null));
-  const remark = points.length < 2 ? "Collecting figures…" : isBlank && "Nothing to measure";
+  const remark = points.length < 2 ? "Collecting statistics…" : isBlank && "Nothing to measure";
   return html`<div class="chart">
     <div class="chart-plot" ref=${box} role="img" aria-label=${label} style=${{ height: `${height}px` }} />
     ${remark && html`<p class="chart-remark muted">${remark}</p>`}

@@ -74,7 +74,7 @@ export function UnlockDialog({ onUnlocked, onClose }) {
     <div class="stack">
       <p>
         ${`For ${UNLOCK_MINUTES} minutes, this tab can change keys and the settings of devices, and steer rollouts, `}
-        as far as your rights permit. Then it is read-only again.
+        as far as your permissions allow. Then it is read-only again.
       </p>
       <div class="dialog-buttons">
         <${Button} onClick=${onClose}>Cancel<//>

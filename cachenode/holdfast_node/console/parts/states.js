@@ -1,4 +1,4 @@
-// What is shown in place of data, or beside it: loading, nothing there, no right, an error, old data.
+// What is shown in place of data, or beside it: loading, nothing there, no permission, an error, old data.
 import * as format from "../core/format.js";
 import { classes, html } from "../core/html.js";
 import { Icon } from "./icons.js";
@@ -6,7 +6,7 @@ import { Message, Sentence } from "./text.js";
 
 const TITLES = {
   unreachable: "No answer from the node",
-  permission_denied: "You do not have the right to see this",
+  permission_denied: "You do not have permission to see this",
   unauthenticated: "You are not logged in",
   not_found: "Not found",
   unimplemented: "This node is too old to show this",

@@ -76,7 +76,7 @@ def balance_bytes(cluster: ProjectedCluster) -> None:
 def skew_limit(cluster: ProjectedCluster) -> float:
     """The relative difference from its share that a node may have before replicas move.
 
-    It is half of the configured skew_percent, so that small changes of the figures start no new moves.
+    It is half of the configured skew_percent, so that small changes of the statistics start no new moves.
     """
     return cluster.planning.skew_percent / 200
 

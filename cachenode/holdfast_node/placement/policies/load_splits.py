@@ -1,7 +1,7 @@
 """Splits a busy shard where another leader can take half of its work, and undoes a split that did not help.
 
 A split copies nothing and every replica still applies every write, in smaller batches. So it helps only if
-the leader's loop is the limit and another replica has a core to itself. The figures cannot prove that. So
+the leader's loop is the limit and another replica has a core to itself. The statistics cannot prove that. So
 each split is a trial: the right half goes to its new leader, and the load is compared with that before.
 
 Invariants:
@@ -28,7 +28,7 @@ SHARE_MIN = 0.25
 CORE_PERCENT_MIN = 80
 """How much of a core a new leader must be able to get, with what it uses already."""
 SPLIT_REST_MS = 60_000
-"""Pause after any split, until the figures show its effect."""
+"""Pause after any split, until the statistics show its effect."""
 TRIAL_MS = 30_000
 """From the end of a split's plan to its judgement."""
 TRIAL_MS_MAX = 10 * 60_000
@@ -238,7 +238,7 @@ def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: Proj
     return f"nodes {ids(down)} are down" if down else ""
 
 
-# ---- figures -------------------------------------------------------------------------------------------
+# ---- statistics ----------------------------------------------------------------------------------------
 
 
 def _plans(cluster: ProjectedCluster) -> Iterable[Plan]:

@@ -9,7 +9,7 @@ that started with one or two nodes gets three replicas, then five, as soon as th
 ends, because each move reduces a host's majority or the pairs of replicas that can fail together, or brings
 their number closer to the wanted one.
 
-Invariant: a choice depends only on ids and figures, never on the order in which nodes joined or reported.
+Invariant: a choice depends only on ids and statistics, never on the order in which nodes joined or reported.
 """
 
 from __future__ import annotations

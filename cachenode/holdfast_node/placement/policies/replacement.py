@@ -1,4 +1,4 @@
-"""Moves replicas away from nodes that are lost or draining, and cancels plans that must not go on.
+"""Moves replicas away from nodes that are lost or draining, and cancels plans that must not continue.
 
 A replica waits where it is, also on a lost node, while any other place would give a host the majority.
 

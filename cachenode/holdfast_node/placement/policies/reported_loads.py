@@ -53,7 +53,7 @@ class NodeLoad(NamedTuple):
 
     @property
     def is_outdated(self) -> bool:
-        """Whether its figures show nothing about the present. A new leader knows that before `is_up`."""
+        """Whether its statistics show nothing about the present. A new leader knows that before `is_up`."""
         return self.heard_ms_ago > 1000 * DOWN_AFTER
 
 

@@ -20,7 +20,7 @@ UNASSIGNED_MAX = 8
 
 
 class Claim(NamedTuple):
-    """The figures of one shard; see SliceReport in node_messages.proto.
+    """The statistics of one shard; see SliceReport in node_messages.proto.
 
     Attributes:
         promised: the slice of an order that it has not confirmed yet; None: there is none.

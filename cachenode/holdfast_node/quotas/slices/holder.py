@@ -5,7 +5,7 @@ Invariants:
   spares callers a refusal, and keys an eviction, while the namespace has room.
 - Writes wait for an answer at most PATIENCE seconds, and then no more until an order arrives.
 - One order is followed at a time, and only if it has the ticket of the present reports. The ticket changes
-  when an order has taken effect, and with the leader. So an order that is late or repeated does nothing.
+  when an order has taken effect, and with the leader. So an order that is late or retried does nothing.
 - An order takes away no room that is in use, unless it says that keys are to be evicted.
 """
 

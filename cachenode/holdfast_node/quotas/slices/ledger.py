@@ -36,7 +36,7 @@ class _Promise(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """The figures of a slice, and the node that has reported it."""
+    """The statistics of a slice, and the node that has reported it."""
 
     report: SliceReport
     node: int

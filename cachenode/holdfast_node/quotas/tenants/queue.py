@@ -2,7 +2,8 @@
 
 While another namespace is active, a piece is small, and only some are in progress. That bounds what another
 namespace finds ahead of it: in the event loop, in the WAL and on the followers. Each queue starts about one
-piece in a pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts at once.
+piece in a pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts
+immediately.
 
 A node that a flood keeps busy makes a request wait at each of its steps. So while another namespace has light
 traffic, a queue gives way: it has fewer pieces in progress, and leaves gaps between them.
@@ -49,7 +50,7 @@ STUCK_S_MIN, STUCK_S_MAX = 0.02, 0.2
 It then no longer counts as in progress, so that a shard without a leader does not stop the others.
 """
 STUCK_GROWTH: Final = 1.25
-"""With each slow answer. A quick one lowers the time at once."""
+"""With each slow answer. A quick one lowers the time immediately."""
 LIMIT_WAIT_S: Final = 0.5
 WAIT_SHARE: Final = 0.5
 SLEEP_S_MIN: Final = 0.002

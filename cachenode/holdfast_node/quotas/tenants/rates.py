@@ -217,7 +217,7 @@ class Rates:
 def limit_refusal(namespace: str, name: str, limit: str, wait_s: float) -> HoldfastError:
     """name: of the limit, as in `Limits`. limit: its value and unit."""
     message = (
-        f"namespace {namespace} is at its limit of {limit}: come back in {wait_s:.1f} s, or raise the limit"
-        " with `holdfast namespace set`"
+        f"namespace {namespace} is at its limit of {limit}: retry in {wait_s:.1f} s, or raise the limit with"
+        " `holdfast namespace set`"
     )
     return error(Reason.BUSY, message, field=f"limits.{name}", retry_after_ms=math.ceil(1000 * wait_s))

@@ -6,8 +6,8 @@ placement leader answers each with this node's slices, and with the namespaces t
 
 Invariants:
 - A namespace that is alone and has no limit passes no queue. It costs a request one lookup.
-- Requests for unknown namespaces, and those of callers without rights, share one tenant. They use no limit
-  of others, and delay no other tenant.
+- Requests for unknown namespaces, and those of callers without permissions, share one tenant. They use no
+  limit of others, and delay no other tenant.
 """
 
 from __future__ import annotations

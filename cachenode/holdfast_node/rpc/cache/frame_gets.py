@@ -115,7 +115,7 @@ class FrameGets:
             readable = ()
         may_read_all = b"" in readable
         written: set[bytes] = set()
-        # Most frames have one level. At a change, the gets that follow are collected anew.
+        # Most frames have one level. At a change, the gets that follow are collected again.
         field, how = b"", None
         parts: dict[Shard, Gets] = {}
         for data in operations:

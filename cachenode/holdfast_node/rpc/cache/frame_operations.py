@@ -77,7 +77,7 @@ def _access_of(operation: pb.Operation) -> tuple[Access, Collection[bytes]]:
     if kind == "txn":
         txn = operation.txn
         if len(txn.compares) + len(txn.then) + len(txn.otherwise) > _TXN_PARTS_MAX:
-            return Access.WRITE, ()  # so the gateway refuses it at once
+            return Access.WRITE, ()  # so the gateway refuses it immediately
         parts: tuple[Any, ...] = (*txn.compares, *txn.then, *txn.otherwise)
         return Access.WRITE, {part.key for part in parts}
     if kind is None:

@@ -1,7 +1,7 @@
 """Starts the rows of a unary GetMany or PutMany, and collects what becomes of each.
 
-A row is an operation like that of a Get or Put. So it shares batches with other calls, has its rights checked
-and keeps its identity through retries. Older nodes serve it too.
+A row is an operation like that of a Get or Put. So it shares batches with other calls, has its permissions
+checked and keeps its identity through retries. Older nodes serve it too.
 
 Invariants:
 - The node admits all rows of a call or none. They count as in flight while they wait here, and so does the

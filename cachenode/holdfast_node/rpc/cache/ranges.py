@@ -3,7 +3,7 @@
 Invariants:
 - The keys of a scan's page come from one shard. Its header covers the skipped shards too.
 - All parts of a Delete have the call's request id. Where a page ends depends only on the map and on results
-  that shards record. So a repeat gets the same page, and a late one deletes nothing beyond it.
+  that shards record. So a retry gets the same page, and a late one deletes nothing beyond it.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class DeleteWalk(_Walk):
         namespace, operation = self._asked[:2]
         keys = operation.delete.range
         self._is_hashed = self._context.routing.hashed_by(namespace) is not None
-        # Without places, a caller of an ordered namespace repeats its request, and so starts over each time.
+        # Without places, a caller of an ordered namespace retries its request, and so starts over each time.
         self._resumes = self._is_hashed or keys.HasField("places")
         within = KeyRange(keys.places.start, keys.places.end)
         if within.end and within.is_empty():

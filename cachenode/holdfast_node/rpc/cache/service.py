@@ -257,7 +257,7 @@ def _is_write(method: Method) -> bool:
 
 
 def _may_repeat(request: Any) -> bool:
-    """Whether the node would accept the write if the gRPC client repeated it by itself."""
+    """Whether the node would accept the write if the gRPC client retried it by itself."""
     if isinstance(request, pb.PutManyRequest):
         return not unary.repeat_problem_of_rows(request)
     return request.HasField("request_id") or not unary.repeat_problem(unary.asked(request).operation)

@@ -1,4 +1,4 @@
-"""Asks a shard on behalf of a service that has checked the caller's rights itself."""
+"""Asks a shard on behalf of a service that has checked the caller's permissions itself."""
 
 from __future__ import annotations
 

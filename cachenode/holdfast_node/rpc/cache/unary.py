@@ -332,7 +332,7 @@ def check_size(operation: pb.Operation) -> None:
 
 
 def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
-    """As `repeat_problem`. None also if the call has a request id."""
+    """As `repeat_problem`. None even if the call has a request id."""
     if request.HasField("request_id"):
         return None
     row = next((row for row in request.rows if has_condition(row.put)), None)
@@ -345,7 +345,7 @@ def has_condition(put: pb.Put) -> bool:
 
 
 def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
-    """Why a write without a request id may not be taken when a gRPC client repeats it by itself.
+    """Why a write without a request id may not be taken when a gRPC client retries it by itself.
 
     None: a second effect is the same as one.
     """
@@ -357,7 +357,9 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
         is_conditional = has_condition(part) if kind == "put" else part.HasField("if_revision")
         if not (is_conditional or part.return_previous):
             return None
-    why = f"the gRPC client repeats this {kind} by itself, and an earlier attempt may have taken effect"
+    why = (
+        f"the gRPC client is retrying this {kind} automatically, and an earlier attempt may have taken effect"
+    )
     return messages.invalid("request_id", f"is needed, or the metadata idempotency-key: {why}").under(
         Outcome.UNKNOWN
     )

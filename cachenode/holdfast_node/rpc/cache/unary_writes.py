@@ -1,6 +1,6 @@
 """The methods that write one key, on the short path: reads their requests, and finishes the calls with bytes.
 
-A request that is invalid, large, traced or repeated by its gRPC client, or that asks for the previous value,
+A request that is invalid, large, traced or retried by its gRPC client, or that asks for the previous value,
 takes the general path. tests/virtual/test_unary_writes.py checks that both paths give the same.
 """
 

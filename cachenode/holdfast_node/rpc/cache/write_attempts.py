@@ -392,11 +392,11 @@ class WriteAttempts:
 def _encoded(writes: list[KeyWrite]) -> dict[int, KeyWrite]:
     """Gives the writes their `data`, and returns them by sequence.
 
-    The bytes are those of the general path. A shard compares them when a write is repeated.
+    The bytes are those of the general path. A shard compares them when a write is retried.
     """
     by_sequence: dict[int, KeyWrite] = {}
     for write in writes:
-        if write.sequence in by_sequence:  # a repeat, whose result could not be told from the first one's
+        if write.sequence in by_sequence:  # a retry, whose result could not be told from the first one's
             write.pass_on()
             continue
         head = pb.Operation(sequence=write.sequence, key=write.key, not_after_ms=write.not_after_ms)

@@ -35,7 +35,7 @@ from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
 WAIT_MS_MAX: Final = 1000
-"""So a caller that has lost its right is answered for no longer than on any other call."""
+"""So a caller that has lost its permission is answered for no longer than on any other call."""
 _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "EnableAccess": Change.enable,
     "DisableAccess": Change.disable,
@@ -54,7 +54,7 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
 
 def _level_of(key: str, row: bytes) -> int:
     if key.startswith(TOKEN) and ((token := pb.ApiToken.FromString(row)).device or token.signs):
-        return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all rights of its user
+        return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all permissions of its user
     if key.startswith(REVOKED) and pb.Revocation.FromString(row).HasField("earlier_than"):
         return EARLIER_CERTIFICATES_LEVEL
     if key.startswith(ROLE) and any(each.permission == CONSUME for each in pb.Role.FromString(row).rights):
@@ -91,7 +91,8 @@ class AccessWriter:
                 raise error(Reason.CONDITION_FAILED, f"node {node.id} is down: start it, or remove it")
             if need_tls and node.tls != "require":
                 message = (
-                    f'node {node.id} accepts plaintext: rights need TLS with tls.mode "require" on all nodes'
+                    f'node {node.id} accepts plaintext: access control needs TLS with tls.mode "require" on'
+                    " all nodes"
                 )
                 raise error(Reason.CONDITION_FAILED, message)
 
@@ -109,8 +110,9 @@ class AccessWriter:
         for node in nodes:
             if not node.keys and covers(hosts, node.address):
                 message = (
-                    f"node {node.id} is at a host of this certificate, and has not shown its own: start it,"
-                    " or remove it. If you are sure that it has another one, give the key instead of the file"
+                    f"node {node.id} runs on a host that this certificate names, and has not shown which"
+                    " certificate it uses: start it, or remove it. If you are sure that it uses another one,"
+                    " give the key instead of the file"
                 )
                 raise error(Reason.CONDITION_FAILED, message)
 

@@ -223,7 +223,7 @@ class PlacementAdmin:
             if given is not None and given.id not in request.ids:
                 raise error(
                     Reason.CONDITION_FAILED,
-                    f"the certificate is that of node {request.ids[-1]}, and this would be node {given.id}:"
+                    f"the certificate belongs to node {request.ids[-1]}, and this would be node {given.id}:"
                     " issue one with `holdfast certs node`, without --id",
                 )
         answer = await self._leader.propose(leading, command, dry_run=False)
@@ -406,7 +406,7 @@ class PlacementAdmin:
         notes += placement_convert.budget_notes(message, request.budget_bytes)
         if request.HasField("replicas"):
             notes += shortage_notes(leading.state, leading.loads, leading.now_ms, answer.namespace)
-        if _decides_eviction(command) and not request.dry_run:  # also without a change: it may be a repeat
+        if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
             notes += await confirm_settings(leading, request.name, self._context.now)
         return pb.SetNamespaceResponse(
             namespace=message,
@@ -474,7 +474,7 @@ def _middle_age_s(leading: Leading, request: Any) -> float:
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:
-    """A node as stored by the placement group, with the figures of its report if that is recent."""
+    """A node as stored by the placement group, with the statistics of its report if that is recent."""
     state, load = leading.state, leading.loads.node(number)
     loads = leading.loads.current_shards()
     held = [group for group in state.groups_on(number) if group in state.shards]
@@ -507,14 +507,15 @@ def check_not_restoring(leading: Leading, name: str) -> None:
 
 
 def _rights_notes(leading: Leading, name: str) -> list[str]:
-    """Rights outlive their namespace, so that it can be restored or made again. Its owner may be another."""
+    """Permissions outlive a namespace, so that it can be restored or recreated. Its owner may change."""
     roles = leading.state.access.each(ROLE)
     names = sorted(role.name for role in roles if any(right.namespace == name for right in role.rights))
     if not names or not leading.call.caller.grants("Placement/CreateNamespace").is_admin:
         return []
     warning = (
-        f"Warning: the users and devices of an earlier namespace {name} have rights to this one, by the roles"
-        f" {', '.join(names)}. If it has another owner, revoke them: see `holdfast role show {names[0]}`"
+        f"Warning: the users and devices of an earlier namespace {name} have permissions on this one,"
+        f" through the roles {', '.join(names)}. If it has another owner, revoke them: see `holdfast role"
+        f" show {names[0]}`"
     )
     return [warning]
 

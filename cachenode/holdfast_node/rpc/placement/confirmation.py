@@ -2,7 +2,7 @@
 
 Once a shard has confirmed an epoch, no settings from before it can return: the state refuses a policy of an
 earlier epoch, and splits, merges and moves pass the epoch on. So it is enough that the shards of any one map
-confirm. That holds also if this node no longer leads the placement group.
+confirm. That holds even if this node no longer leads the placement group.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NAMED_MAX: Final = 8
 
 
 async def confirm_settings(
-    leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "repeat the call"
+    leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "retry the call"
 ) -> list[str]:
     """Waits until shortly before the deadline. Raises HoldfastError with an unknown outcome.
 

@@ -241,7 +241,7 @@ def eviction_asked(number: int, field: str) -> Eviction | None:
     try:
         return Eviction(number) if number else None
     except ValueError:
-        raise messages.invalid(field, f"is none this version knows: {number}") from None
+        raise messages.invalid(field, f"is not known to this version: {number}") from None
 
 
 def namespace_message(

@@ -27,9 +27,9 @@ BACKGROUND_REST_FACTOR = 9
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0
-"""A client of release 0.1 that repeats its request within this time is waiting for digests."""
+"""A client of release 0.1 that retries its request within this time is waiting for digests."""
 POLLED_LAG_MAX = 1000
-"""An old digest is not worth more: with it come the figures of its index, which would look like a lag."""
+"""An old digest is not worth more: with it come the statistics of its index, which would look like a lag."""
 
 
 class DigestComputer:
@@ -74,7 +74,7 @@ def set_digest(message: pb.ReplicaStatus, index: int, digest: str) -> None:
     """Adds a digest and the index to which it belongs."""
     message.digest = digest
     message.applied_index = index
-    # The group may have advanced since the other figures were read.
+    # The group may have advanced since the other statistics were read.
     message.commit_index = max(message.commit_index, index)
 
 

@@ -55,7 +55,7 @@ _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRol
 ELECTION_S = 2.0
 """How long a call waits for the placement group to elect a leader."""
 ATTEMPT_TIMEOUT_S = 2.0
-"""Timeout of each attempt of a call that may be repeated on another node."""
+"""Timeout of each attempt of a call that may be retried on another node."""
 
 
 class Leading(NamedTuple):
@@ -98,7 +98,7 @@ class LeaderCalls:
     async def at_leader(self, act: Act, message: Any, call: Call, *, waits: bool = True) -> Any:
         """Acts here if this node leads. Otherwise forwards the call to the leader, or to another member.
 
-        A node that does not answer may have carried out the call, so only calls that may be repeated are
+        A node that does not answer may have carried out the call, so only calls that may be retried are
         sent to the next node. waits: for an election; otherwise each node is asked once.
         """
         controller = self._core.controller

@@ -212,7 +212,7 @@ class PlacementService:
             (_replica_message(shard.figures(), group), shard) for shard, group in self._shards_here(groups)
         )
         if request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
-            shards = list(statuses)  # at once, because a polled digest must be of the index in its status
+            shards = list(statuses)  # immediately, because a polled digest must be of the index in its status
         else:
             shards = await collect_in_slices(statuses)
             shards = [(message, shard) for message, shard in shards if self._is_here(shard)]

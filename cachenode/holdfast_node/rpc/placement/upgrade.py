@@ -3,7 +3,7 @@
 Invariant: a level is proposed only after every member has reported that its data directory has stored it. No
 program below the level can run as that node afterwards, so a report stays true however old it is.
 
-If the placement leader changes, the node that took the call repeats it. After any other interruption the
+If the placement leader changes, the node that took the call retries it. After any other interruption the
 cluster stays at its level until somebody calls again.
 """
 

@@ -42,7 +42,7 @@ class UsageCalls:
         return {"GetNamespaceFigures": self._get_figures, "GetReadSample": self._get_sample}
 
     def served(self) -> pb.ListReplicasResponse.Figures:
-        """This node's figures of each namespace for which it has counted something."""
+        """This node's statistics of each namespace for which it has counted something."""
         found = {name: self._own_figures(name) for name in self._context.traffic.namespaces.by_name}
         used = {name: each for name, each in found.items() if _has_counts(each.total) or each.total.expiries}
         return pb.ListReplicasResponse.Figures(namespaces=used)
@@ -96,7 +96,7 @@ class UsageCalls:
 
 def _figures_of(reply: NodeReply) -> Any:
     if reply.answer is None:
-        return pb.NodeFigures(node=reply.node, problem=reply.why_missing("these figures"))
+        return pb.NodeFigures(node=reply.node, problem=reply.why_missing("these statistics"))
     return reply.answer.nodes[0]
 
 

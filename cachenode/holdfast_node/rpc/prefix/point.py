@@ -87,12 +87,14 @@ def decode(subject: Subject, data: bytes) -> Parts:
     """The parts of a point. Raises INVALID, or COMPACTED if only a snapshot can continue from it."""
     point, ours = _parsed(data), _without_parts(subject)
     if point.cluster_id != ours.cluster_id:
-        raise _refused(f"is of cluster {point.cluster_id[:80]!r}, this is {ours.cluster_id!r}")
+        raise _refused(f"belongs to cluster {point.cluster_id[:80]!r}, but this is {ours.cluster_id!r}")
     if point.subject != ours.subject:
         kind = "key" if subject.is_exact else "prefix"
-        raise _refused(f"is not of the {kind} {subject.prefix[:40]!r} in namespace {subject.namespace!r}")
+        raise _refused(
+            f"does not belong to the {kind} {subject.prefix[:40]!r} in namespace {subject.namespace!r}"
+        )
     if other := other_origin("", point.incarnation, "", ours.incarnation):
-        raise compacted(f"the point is of {other}")
+        raise compacted(f"the point is from {other}")
     if point.units != ours.units:
         raise created_again(subject.namespace)
     if not point.groups or (0 in point.groups and not point.partial_snapshots):

@@ -76,7 +76,7 @@ class PrefixWatch:
             raise invalid("partial_snapshots", "needs or_snapshot")
         self._check_rights()
         if context.feature_level < PROBES_LEVEL:
-            raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+            raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` explains how")
         self._choose_topic()
         self._feed: Feed | None = None  # None: a call from now has not begun, or the call has ended
         self._is_own = False

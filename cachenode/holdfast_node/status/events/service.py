@@ -1,6 +1,6 @@
 """The handlers of Cluster.ListEvents and ListSamples. The node that is asked asks the others.
 
-It asks in its own name, and applies the rights of each caller to the result, as for GetStatus.
+It asks in its own name, and applies the permissions of each caller to the result, as for GetStatus.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ class EventsService:
         if request.local:
             return diary.ring.answer(names or [samples.ALL], diary.now_ms(), request.homes)
         if denied := [name for name in names if not grants.may_count(name)]:
-            what = f"see the figures of namespace {denied[0]}, which needs the right to read all its keys"
+            what = f"see the statistics of namespace {denied[0]}, which needs permission to read all its keys"
             raise call.caller.denied(what, {"act": "Cluster/ListSamples", "namespace": denied[0]})
         if not (names or grants.may_monitor):
             known = sorted(self._core.namespaces.keys() - {JOBS_NAMESPACE})
@@ -215,7 +215,7 @@ def _may_see(grants: Grants, event: Event, spaces: Mapping[str, Namespace]) -> b
 
 
 def _missing(missing: dict[int, str], grants: Grants) -> Iterable[pb.MissingNode]:
-    """The ids of nodes need the right to monitor."""
+    """The ids of nodes need the monitor permission."""
     if not grants.may_monitor:
         return [pb.MissingNode(problem="has not answered")] if missing else []
     return [pb.MissingNode(node=node, problem=why) for node, why in sorted(missing.items())]

@@ -48,7 +48,7 @@ def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
 
 
 def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home: int) -> bool:
-    """Returns whether the record has changed. A repeat or a late note changes nothing."""
+    """Returns whether the record has changed. A retry or a late note changes nothing."""
     noted, run = record.connection, note.run ^ home
     if noted.run == run and note.number <= noted.number:
         return False

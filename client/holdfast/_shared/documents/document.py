@@ -329,7 +329,7 @@ class Document:
         record.heard_ms = self._age_ms
         return is_due
 
-    # ---- repeated and late requests ----
+    # ---- retried and late requests ----
 
     def take_sequence(self, sequence: int) -> bool:
         """Records that of a report. Returns whether it is new. Raises CONDITION_FAILED if it is late."""
@@ -338,7 +338,8 @@ class Document:
         if sequence < latest:
             message = (
                 f"the report is late: it has sequence {sequence}, and {latest} is stored. If the device's"
-                f" counter or clock has gone back, go on above that, or wait {SEQUENCE_MS // 60_000} minutes"
+                " counter or clock has gone back, continue above that number, or wait"
+                f" {SEQUENCE_MS // 60000} minutes"
             )
             raise error(Reason.CONDITION_FAILED, message, field="sequence", revision=latest)
         record.sequence, record.sequence_ms = sequence, self._age_ms

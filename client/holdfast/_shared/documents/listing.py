@@ -47,7 +47,7 @@ async def _scan(
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
     except InvalidError as problem:
         if problem.field == "scan.from":
-            raise invalid("page", "must be `next` of the page before, with the same prefix") from None
+            raise invalid("page", "must be the `next` of the previous page, with the same prefix") from None
         raise
     items = page.items[:]
     if is_at_shard:

@@ -1,4 +1,4 @@
-"""The methods of holdfast.v1.Devices. Rights, overload and waiting for changes are the caller's job."""
+"""The methods of holdfast.v1.Devices. Permissions, overload and waiting for changes are the caller's job."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ async def _write(
 
     Args:
         store: of the call.
-        request: names the device, and tells about repeats.
+        request: names the device, and describes its retries.
         texts: the patch of each section that the request is about; may be empty for Sync.
         content: distinguishes the request from another with its id. Empty: it needs no receipt.
         change: returns whether anything has changed. It is called again after a conflict.

@@ -136,7 +136,7 @@ class Http1:
             return self._h11.next_event()
         except h11.RemoteProtocolError as problem:
             cause = str(problem).partition(": ")[0]  # the rest quotes the request, perhaps with a token
-            raise BadRequestError(400, f"this is no valid request of HTTP/1.1: {cause}") from None
+            raise BadRequestError(400, f"this is not a valid HTTP/1.1 request: {cause}") from None
 
     # ---- responses ----
 

@@ -75,7 +75,7 @@ class PageServer:
     def _start(self, serving: Coroutine[Any, Any, None], close: Callable[[], None]) -> None:
         def end(task: asyncio.Task[None]) -> None:
             self._tasks.pop(task, None)
-            close()  # also if the task was cancelled before its first step
+            close()  # even if the task was cancelled before its first step
 
         if len(self._tasks) >= self._connections_max:
             oldest = next(iter(self._tasks))

@@ -113,7 +113,7 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
 
 
 def _flaw(job: Job, path: str, fields: Container[str]) -> str:
-    if job.path != path:  # rights are checked on the key
+    if job.path != path:  # permissions are checked on the key
         return f"it calls itself {job.path[:140]!r}"
     try:
         check(job)

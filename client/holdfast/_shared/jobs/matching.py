@@ -13,7 +13,7 @@ from holdfast._shared.text import one_line
 def obstacle(job: Job, worker: Worker) -> str:
     """Why the worker cannot run the job, to follow its name in a sentence. Empty: it can."""
     if worker.namespaces is not None and job.namespace not in worker.namespaces:
-        return f"lacks the right admin on namespace {job.namespace}"
+        return f"lacks the admin permission on namespace {job.namespace}"
     if job.kind not in worker.kinds:
         return f"does not know the kind {job.kind[:80]!r}: upgrade it"
     if job.format > worker.kinds[job.kind]:
@@ -49,7 +49,7 @@ def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
 
 
 def explain(entry: Entry, workers: Sequence[Worker]) -> str:
-    """Why the job does not work, also if no worker can take it. Empty: nothing is wrong."""
+    """Why the job does not work, even if no worker can take it. Empty: nothing is wrong."""
     if entry.flaw:
         problem = f"its definition cannot be read: {entry.flaw}"
     elif entry.phase == "waiting":

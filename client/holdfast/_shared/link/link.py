@@ -324,7 +324,7 @@ class Link(ABC):
             self._start_checks(now)
 
     def ping(self) -> None:
-        """As `probe`, but also while the node owes answers."""
+        """As `probe`, but even while the node owes answers."""
         if not self._in_flight:
             self.probe()
         elif self.ready and self.liveness.can_ping:

@@ -179,7 +179,7 @@ def _roots_of_grpc_variable() -> str | None:
 def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
     """The CAs for gRPC, and until when they are the right ones.
 
-    Of two copies of a CA, its BoringSSL takes the first, also if only the other one is valid.
+    Of two copies of a CA, its BoringSSL takes the first, even if only the other one is valid.
     """
     now, changes, valid = system.wall(), [math.inf], bundle or b""
     for text, fields in x509.fields_in(valid):

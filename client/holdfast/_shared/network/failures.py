@@ -29,9 +29,9 @@ _UNTRUSTED: Final = (
 )
 NEEDS_TLS: Final = (
     "it requires TLS: give the CA file and a certificate (--tls-ca, --tls-cert and --tls-key, or"
-    " tls=holdfast.Tls(...)). With --endpoints, those of a context need --context"
+    " tls=holdfast.Tls(...)). With --endpoints, add --context to use a context's files"
 )
-NOT_GRPC: Final = "it does not serve gRPC: use the node's gRPC port, not that for HTTP or for other nodes"
+NOT_GRPC: Final = "it does not serve gRPC: use the node's gRPC port, not its HTTP or peer port"
 _BY_REASON: Final = {
     "WRONG_VERSION_NUMBER": _NO_TLS,
     "RECORD_LAYER_FAILURE": _NO_TLS,
@@ -75,7 +75,7 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
         host = problem.verify_message.rpartition(" ")[2].rstrip(".")
         return f"is not valid for {host}: use a host that it names, or issue one for this host"
     if problem.verify_code == _WRONG_PURPOSE:
-        return "is not that of a node, which needs the key usages serverAuth and clientAuth"
+        return "is not a node certificate, which needs the key usages serverAuth and clientAuth"
     return f"cannot be verified: {problem.verify_message}"
 
 

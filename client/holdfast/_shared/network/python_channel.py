@@ -559,7 +559,7 @@ def _status(headers: dict[bytes, bytes]) -> TransportError | None:
     code = _CODES.get(headers.get(b"grpc-status", b""))
     if code is None:
         status = headers.get(b":status", b"").decode(errors="replace")
-        details = f"an answer with HTTP status {status} is not one of gRPC"
+        details = f"an answer with HTTP status {status} is not a gRPC response"
         return TransportError(_DENIALS.get(status, StatusCode.UNAVAILABLE), details)
     if code is StatusCode.OK:
         return None

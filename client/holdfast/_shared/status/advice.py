@@ -13,25 +13,27 @@ CRITICAL, WARNING, NOTICE = "critical", "warning", "notice"
 _CRITICAL: Final = {
     "conflict": "Keep all data directories. `holdfast cluster check` compares the replicas.",
     "disk-fault": (
-        "Check the disk, its mount and the kernel's log, and stop no other node meanwhile. If the disk is"
-        " lost for good, stop node {node}: then its replicas are replaced."
+        "Check the disk, its mount and the kernel's log, and do not stop any other node. If the disk is lost"
+        " for good, stop node {node} so that its replicas are replaced."
     ),
     "no-majority": (
         "Start these nodes, or repair the network. If they are lost for good, `holdfast recover plan` shows"
         " what a recovery would lose."
     ),
-    "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
+    "no-quorum": (
+        "`holdfast shard show {group}` lists the shard's other nodes. Check them, and the network to them."
+    ),
     "no-leader": (
         "An election takes a few seconds. If it takes longer, check that the nodes in"
         " `holdfast shard show {group}` reach each other."
     ),
     "disk-full": (
-        "Delete keys or a namespace, or free space, but delete no file in the data directory. The node"
-        " continues by itself."
+        "Delete keys or a namespace, or free space, but do not delete files in the data directory. The node"
+        " resumes automatically."
     ),
     "no-redundancy": (
-        "Stop no node. `holdfast plan explain` shows what the planner waits for, such as more nodes. If so"
-        " few are intended, lower the `--replicas` of the namespace."
+        "Do not stop any node. `holdfast plan explain` shows what the planner waits for, such as more nodes."
+        " If you intend to have so few replicas, lower the `--replicas` of the namespace."
     ),
     "source-fenced": (
         "Repair the mirror's workers, or the link to them. If the mirror is lost, and was not promoted,"
@@ -40,37 +42,45 @@ _CRITICAL: Final = {
 }
 _WARNINGS: Final = {
     "node-down": (
-        "Start it, or repair the network to it, and stop no other node meanwhile. If it is lost for good,"
-        " `holdfast plan explain` shows how its replicas are replaced. If its service runs, read its log."
+        "Start the node or repair the network to it, and do not stop any other node. If it is lost for good,"
+        " `holdfast plan explain` shows how its replicas are replaced. If its service is running, read its"
+        " log."
     ),
     "node-crashing": (
-        "`holdfast cluster events --node {node}` shows when. Read its log before these times, and the"
-        " kernel's log for kills for lack of memory. This finding ends an hour after the crashes."
+        "`holdfast cluster events --node {node}` shows when. Read the node's log before those times, and"
+        " check the kernel's log for out-of-memory kills. This finding ends an hour after the crashes."
     ),
     "link-broken": (
-        "Repair the network between these nodes. Meanwhile stop no other node: shards depend on the nodes"
-        " that reach both."
+        "Repair the network between these nodes. Until then, do not stop any other node, because shards"
+        " depend on the nodes that reach both."
     ),
     "node-starved": (
         "Its load looks low, but its calls are slow. Look for other busy processes on its host, a CPU quota,"
         " swapping, or a busy hypervisor. Give each node a core."
     ),
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
-    "node-cut-off": "Check the network to its peer port. Meanwhile nodes that reach all others lead.",
-    "replicas-pending": "The planner adds them: stop no node meanwhile. See `holdfast plan explain`.",
+    "node-cut-off": (
+        "Check the network to its peer port. Until it works, nodes that can reach all others take over as"
+        " leaders."
+    ),
+    "replicas-pending": (
+        "The planner is adding the missing replicas. Do not stop any node until it has finished. See"
+        " `holdfast plan explain`."
+    ),
     "host-crowded": (
         "Do not stop that host. The planner moves replicas to other hosts if it can: see"
         " `holdfast plan explain`. Four replicas need four hosts; otherwise choose odd `--replicas`."
     ),
     "host-needed": (
-        "Stop no host until these nodes are back or replaced. No replacement gives a host the majority of a"
-        " shard, so it may wait for another host: see `holdfast plan explain`."
+        "Do not stop any host until these nodes are back or replaced. The planner never gives one host the"
+        " majority of a shard, so a replacement may have to wait for another host: see `holdfast plan"
+        " explain`."
     ),
     "replica-stopped": "Read the log of node {node}, and remove the cause. Then restart the node.",
     "disk-low": "Delete keys or a namespace, free space on its disk or enlarge it, or add a node.",
     "memory-full": "Delete keys, give the node more memory, or add a node. See `holdfast node show {node}`.",
     "memory-high": "Look for other processes on its machine, give the node more memory, or add a node.",
-    "insecure": "Require TLS, and turn rights on. `holdfast auth status` shows whether they are.",
+    "insecure": "Require TLS, and enable access control. `holdfast auth status` shows whether it is enabled.",
     "certificate": "Replace the files. The node reads them without a restart.",
     "access": "See `holdfast auth status`, and the log of node {node}.",
     "rollout-aborted": (
@@ -83,16 +93,17 @@ _WARNINGS: Final = {
     ),
     "job-failing": "`holdfast job show {job} -n {namespace}` has the details.",
     "job-unsafe": (
-        "If it names a risk, repeat the command that created it with `--replace`. The job then refuses this,"
-        " unless you add `--accept RISK`. `holdfast job show {job} -n {namespace}` has its settings."
+        "If the finding names a risk, run the command that created the job again, with `--replace`. The job"
+        " then refuses that risk, unless you add `--accept RISK`. `holdfast job show {job} -n {namespace}`"
+        " prints its settings."
     ),
     "job-lags": "Check its destination and its worker: `holdfast job show {job} -n {namespace}`.",
     "mirror-behind": (
-        "A promotion now would lose changes. `holdfast mirror status {namespace}` names the cause."
+        "A promotion now would lose changes. `holdfast mirror status {namespace}` shows the cause."
     ),
     "set-aside": (
-        "The destination has refused them, and they wait for you. `holdfast job list -n {namespace}` names"
-        " the job, if the consumer has one."
+        "The destination has refused these changes, and they stay set aside until you act. `holdfast job"
+        " list -n {namespace}` shows the job, if the consumer has one."
     ),
     "queue-full": (
         "Repair the consumer, or give it a larger queue. See `holdfast consumer list -n {namespace}`."
@@ -103,8 +114,8 @@ _WARNINGS: Final = {
     "at-limit": "Raise the limit, or tell the namespace's owner. See `holdfast namespace show {namespace}`.",
     "near-limit": "Raise the limit, or delete keys. See `holdfast namespace show {namespace}`.",
     "shard-full": (
-        "It refuses writes that do not fit. Raise the `--budget` of the namespace, or split the shard:"
-        " `holdfast shard split {group} --middle`."
+        "The shard refuses writes that do not fit. Raise the `--budget` of the namespace, or split the"
+        " shard: `holdfast shard split {group} --middle`."
     ),
     "session-table-full": (
         "Wait: the record of an idempotency key expires after 105 s, and that of a request id within 10"
@@ -112,11 +123,14 @@ _WARNINGS: Final = {
         " nothing, because both parts keep the table."
     ),
     "idempotency-rate": (
-        "A shard takes about 1,600 such writes a second, and half as many for 105 s after a burst. Send bulk"
-        " loads with request ids, as the SDK and the packages do. For a lasting load, split the shard or use"
-        " a namespace with more shards."
+        "A shard accepts about 1,600 such writes a second, and half as many for 105 s after a burst. Send"
+        " bulk loads with request ids, as the SDK and the packages do. For a sustained load, split the shard"
+        " or use a namespace with more shards."
     ),
-    "replica-lags": "After a restart it catches up. Otherwise check the disk and the CPU of node {node}.",
+    "replica-lags": (
+        "If the node has just restarted, the replica will catch up. Otherwise check the disk and the CPU of"
+        " node {node}."
+    ),
     "clock": "Repair the time synchronization of its machine.",
     "plan-overdue": "`holdfast plan list` shows what it waits for.",
     "drain-stuck": (

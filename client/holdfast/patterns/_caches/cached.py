@@ -73,7 +73,7 @@ class Cached(Generic[K, V]):
         tags: returns the tags of a key, for `invalidate_tags`.
         bound_ms: reads may miss invalidations by others for this long. A near cache needs it.
         cache_timeout: a shard that answers nothing for this long is bypassed until it does.
-        confirm_invalidations: False: an invalidation that fails does not raise. It is always repeated.
+        confirm_invalidations: False: an invalidation that fails does not raise. It is always retried.
         load_timeout: the time limit for one call of `load` or `store`. A plain one then runs in a thread.
         concurrency: calls of `load` and `store` at a time, in this process. None: any number.
         breaker_failures: the circuit breaker opens after this many failures of the database in a row.
@@ -384,7 +384,7 @@ class Cached(Generic[K, V]):
         """Deletes keys. Loads in progress are not stored. In a transaction, it is repeated at the commit.
 
         Raises:
-            InvalidationError: the cluster has not confirmed it. This client repeats it until it does.
+            InvalidationError: the cluster has not confirmed it. This client retries it until it does.
         """
         await self._invalidate(self._scope(keys))
 

@@ -42,7 +42,7 @@ class Filler:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def spawn(self, caller: Caller, work: Coroutine[Any, Any, T], loss: str) -> asyncio.Task[T]:
-        """Starts a task that goes on after its caller has left. loss: if the client closes before its end."""
+        """Starts a task that outlives its caller. loss: if the client closes before its end."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -69,7 +69,7 @@ class Filler:
             raise turn.problem
 
     async def _fill_beside(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
-        """A thread cannot be stopped. So its load goes on when the caller leaves, and its value is stored."""
+        """A thread cannot be stopped, so its load outlives the caller, and its value is stored."""
         key, turn.is_detached = turn.mine[0].wanted.key, True
         task = self.spawn(caller, self._fill_here(caller, loads, turn, loader), f"{key!r} is not cached")
         task.add_done_callback(lambda _: caller.soon(lambda: loads.end(turn)))

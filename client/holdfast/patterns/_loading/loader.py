@@ -64,7 +64,7 @@ def runs_in_caller(caller: Caller, function: object, settings: Settings) -> bool
 
 
 async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] | None) -> Any:
-    """Returns what `call` returns, also if that is awaitable. A new thread has no old transaction."""
+    """Returns what `call` returns, even if that is awaitable. A new thread has no old transaction."""
 
     def job() -> Any:
         try:

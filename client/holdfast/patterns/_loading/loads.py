@@ -206,7 +206,7 @@ class Loads:
     async def claim_refresh(self, turn: Turn) -> None:
         """As `claim`, for values that exist. Drops the tickets of those that changed or that others refresh.
 
-        The lease is left to expire, so other processes do not repeat a failed refresh immediately.
+        The lease is left to expire, so other processes do not retry a failed refresh immediately.
         """
 
         async def lease(ticket: Ticket) -> None:

@@ -30,13 +30,16 @@ def export_metrics(registry: Any = None) -> None:
     try:
         from prometheus_client import REGISTRY, Counter, Histogram  # only programs that ask for it need it
     except ImportError as problem:
-        raise ImportError("metrics need a further package: pip install prometheus-client") from problem
+        raise ImportError("metrics need another package: pip install prometheus-client") from problem
     registry = REGISTRY if registry is None else registry
     if registry not in _exported:
         times: dict[str, Any] = {"buckets": BUCKETS_S, "registry": registry}
         _exported[registry] = _Metrics(
             Histogram(
-                "holdfast_cached_read_seconds", "Reads, by who answered.", ["cache", "source"], **times
+                "holdfast_cached_read_seconds",
+                "Reads, by where the answer came from.",
+                ["cache", "source"],
+                **times,
             ),
             Counter("holdfast_cached_stale", "Reads that got a stale value.", ["cache"], registry=registry),
             Histogram("holdfast_cached_load_seconds", "Calls of the loader.", ["cache", "outcome"], **times),

@@ -82,7 +82,7 @@ class Settings:
         ttl_ms: that of entries which do not name their own.
         ttl_of: the `ttl` if it is a function of the result.
         wait_s: how long a caller waits for the loads of others.
-        minds_transactions: False: a value is stored also if its transaction is old, or its loader writes.
+        minds_transactions: False: a value is stored even if its transaction is old, or its loader writes.
     """
 
     minds_transactions = True

@@ -65,7 +65,7 @@ class Hold:
 
     def _new_block(self, kind: type[B]) -> B:
         block = kind(caller_of(self._client, blocks=kind is ThreadBlock), self._permits)
-        is_first = vars(self).setdefault("_block", block) is block  # also if threads share it
+        is_first = vars(self).setdefault("_block", block) is block  # even if threads share it
         if not is_first:
             raise misuse("this result of `hold()` has been used: call `hold()` for each block")
         return block

@@ -29,7 +29,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
 
 def pauses(seconds: float) -> Iterator[float]:
-    """Yields a growing pause for each attempt, until `seconds` have passed. The last pause is 0."""
+    """Yields the backoff delay for each attempt, until `seconds` have passed. The last pause is 0."""
     end, pause = system.monotonic() + seconds, PAUSE_S_MIN
     while (left := end - system.monotonic()) > 0:
         yield min(left, pause * random.uniform(0.5, 1))
@@ -84,7 +84,7 @@ class Lease:
     def check(self) -> None:
         """Raises LeaseLostError unless the lease is held."""
         if not self.is_held:
-            raise LeaseLostError(f"the lease of {self._key!r} has ended: another holder may be at work")
+            raise LeaseLostError(f"the lock lease of {self._key!r} has ended: another holder may be at work")
 
     def _left_s(self) -> float:
         return (self._until_ms - self._client._backend.clock_ms()) / 1000

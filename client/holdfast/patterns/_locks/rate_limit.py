@@ -1,7 +1,7 @@
 """Exact rate limits: a replicated counter for each limit, key and window.
 
-A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that rights and
-units apply to the name as they do to prefix and key.
+A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that permissions
+and units apply to the name as they do to prefix and key.
 
 Earlier releases had no digest. A window that they have begun continues under the new name, with its count and
 its end. Only takes in the first `per` after a limit is created look for one.
@@ -144,7 +144,7 @@ class _RateLimit:
         try:
             used = await self._answer(cluster, name, increment(), insists=insists)
         except HoldfastError as problem:
-            if problem.reason is not Reason.CONDITION_FAILED:  # also if an earlier attempt is in doubt
+            if problem.reason is not Reason.CONDITION_FAILED:  # even if an earlier attempt is in doubt
                 raise
             return await self._refusal(cluster, name, first)
         return Decision(True, self._limit - used, 0.0)
@@ -184,7 +184,7 @@ class _RateLimit:
 
 
 class RateLimit(_RateLimit):
-    """Allows `limit` requests in `per` seconds for each key, over all processes, also when nodes fail.
+    """Allows `limit` requests in `per` seconds for each key, over all processes, even when nodes fail.
 
     A window begins with the first request after the previous one has ended. Limits share their counters only
     if `prefix`, `limit` and `per` are all the same.

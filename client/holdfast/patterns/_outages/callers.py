@@ -201,7 +201,7 @@ def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Aw
 def check_client(given: object, *, blocks: bool) -> None:
     """Raises InvalidTypeError unless `given` is an `AnyClient` that such callers can use."""
     if isinstance(given, Client) and blocks:
-        raise wrong_type("client", "that of `holdfast.connect_blocking()`, as this code is not async", given)
+        raise wrong_type("client", "one from `holdfast.connect_blocking()`, as this code is not async", given)
     if inspect.iscoroutinefunction(given) or not (
         callable(given) or isinstance(given, Client | BlockingClient)
     ):

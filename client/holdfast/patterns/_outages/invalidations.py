@@ -53,7 +53,7 @@ class Invalidations:
         self._keys: _Batch = {}
         self._ranges: _Batch = {}
         self._unsettled: Counter[bytes] = Counter()  # keys with writes that may still land; see `after`
-        self._queues: dict[int, _Batch] = {}  # by group: what is repeated
+        self._queues: dict[int, _Batch] = {}  # by group: what is retried
         self._written_ms: OrderedDict[bytes, float] = OrderedDict()  # b"": any key
 
     def covers(self, key: bytes) -> bool:
@@ -63,7 +63,7 @@ class Invalidations:
         return bool(self._ranges and key.startswith(tuple(self._ranges)))
 
     def is_repeated(self, key: bytes) -> bool:
-        """Whether an invalidation of the key's shard, or of a range, has failed and is being repeated."""
+        """Whether an invalidation of the key's shard, or of a range, has failed and is being retried."""
         return self._shards.group_of(key) in self._queues or _RANGES in self._queues
 
     def note_bound(self, bound_ms: int | None) -> None:
@@ -91,9 +91,9 @@ class Invalidations:
     # ---- for callers ----
 
     def invalidate(self, scope: Scope, limit_s: float, patience: Patience) -> asyncio.Future[int]:
-        """Deletes keys, also if the result is cancelled. Result: how many are known to have existed.
+        """Deletes keys, even if the result is cancelled. Result: how many are known to have existed.
 
-        What has failed is repeated. A caller that insists also gets InvalidationError then.
+        What has failed is retried. A caller that insists also gets InvalidationError then.
         """
         tasks = [
             self._start(self._delete_part(group, batch, scope, limit_s, patience), scope)
@@ -168,7 +168,7 @@ class Invalidations:
                 return int(attempt.result())
         if must_confirm:
             why = problem or "the cluster does not answer"
-            message = f"{scope} may still be cached ({why}); this client repeats the invalidation"
+            message = f"{scope} may still be cached ({why}); this client retries the invalidation"
             raise InvalidationError(message) from problem
         return 0
 
@@ -235,7 +235,7 @@ class Invalidations:
             except HoldfastError as problem:
                 is_brief = is_outage(problem) and problem.reason is not Reason.READ_ONLY
                 if not (is_brief or has_warned):
-                    log.warning("an invalidation is refused (%s); it is repeated until it succeeds", problem)
+                    log.warning("an invalidation is refused (%s); it is retried until it succeeds", problem)
                     has_warned = True
                 # One key finds out when the shard is back. They take turns: one may be refused for good.
                 first, most = next(iter(queue)), 1

@@ -43,7 +43,7 @@ PROBE_S: Final = 1.0
 PROBES_MAX: Final = 32  # at a time
 PAUSE_S: Final = 0.05
 HEAD_START_S: Final = 0.5
-"""After a longer outage, reads stay away for this long, so that others can repeat their invalidations."""
+"""After a longer outage, reads stay away for this long, so that others can retry their invalidations."""
 _MISTAKES: Final = frozenset(
     {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
 )
@@ -61,7 +61,7 @@ class Patience(enum.Enum):
         NONE: not at all.
         ELECTION: until most of its nodes are known to be gone, or no node has answered, not even a ping,
             for the caller's limit. It needs `Shards.pings_nodes`.
-        INSIST: until most of its nodes are known to be gone, and also if it is throttled. For calls that
+        INSIST: until most of its nodes are known to be gone, and even if it is throttled. For calls that
             raise if they fail.
     """
 

@@ -130,7 +130,7 @@ def _commit(method: Callable[..., None], db: Any) -> None:
     try:
         method(db)
     except BaseException:
-        # It may have taken effect, or the transaction may go on. Django's next call tells.
+        # It may have taken effect, or the transaction may continue. Django's next call tells.
         transaction.repeat_invalidations()
         raise
     _end(db, may_be_committed=True, is_committed=True)

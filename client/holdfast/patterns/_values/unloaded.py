@@ -39,7 +39,7 @@ async def doubts(
     """own: `defaults` of a value that is written. cached: the key's value, and its stored form."""
     before = _unsure(*cached) if cached else _unsure(await load(), RESERVED)
     same = [path for path in own if path in before and before[path] == own[path]]
-    # The program has changed the others, unless each load computes them anew, as a random id.
+    # The program has changed the others, unless each load computes them again, as a random id.
     computed = [path for path in own if path in before and path not in same]
     for _ in range(2):
         if computed:

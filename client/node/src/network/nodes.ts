@@ -19,7 +19,7 @@ import { Liveness } from "./liveness";
 const RECONNECT_MS = 25;
 const RECONNECT_MS_MAX = { withOtherNodes: 2000, withoutNodes: 250 };
 const LOOKUP_EVERY_MS = { healthy: 30_000, failingEndpoint: 1000, failingInMap: 10_000 };
-/** A link that has lasted so long is replaced at once. */
+/** A link that has lasted so long is replaced immediately. */
 const STABLE_MS = 1000;
 const AVOID_MS = 3000;
 /** The least age of a link that is replaced in the hope of another node. */

@@ -1,4 +1,4 @@
-// Refuses a call at once if it would only wait until its deadline, or take too much memory.
+// Refuses a call immediately if it would only wait until its deadline, or take too much memory.
 import { getHeapStatistics } from "node:v8";
 import { type Failure, type HoldfastError, refusal, toError } from "../errors";
 

@@ -36,7 +36,7 @@ class Part {
     readonly line: Line,
   ) {}
 
-  /** Large values may need more than one timeout, but a read must not be repeated behind a later write. */
+  /** Large values may need more than one timeout, but a read must not be retried behind a later write. */
   get mayBeRepeated(): boolean {
     const isOvertaken = this.line.writes !== this.writesBefore;
     return this.operation.isRead && !isOvertaken && this.error !== undefined && mayPass(this.error.reason);

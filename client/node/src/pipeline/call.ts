@@ -21,7 +21,7 @@ export interface Attempt {
   readonly waitedMs: number;
 }
 
-/** What a unary response says. Without a value, the operation goes on with its next request. */
+/** What a unary response says. Without a value, the operation continues with its next request. */
 export interface Reply<Value> {
   readonly value?: Value;
   readonly token: Token | undefined;

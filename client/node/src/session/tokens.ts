@@ -139,7 +139,7 @@ export class Tokens {
       }
       return token;
     } catch (error) {
-      throw new HoldfastError("BAD_TOKEN", `this is no session token of this cluster: ${(error as Error).message}`);
+      throw new HoldfastError("BAD_TOKEN", `this is not a session token of this cluster: ${(error as Error).message}`);
     }
   }
 

@@ -7,7 +7,7 @@ docs/design/leases.md has the argument.
 Invariants:
 - A lease counts from the sending of the heartbeat, and ends earlier than its promises by DRIFT.
 - Only the reply to a heartbeat renews it. No other message makes a promise.
-- The leader's clocks must all agree that it runs. `elapsed` goes on while the machine is suspended.
+- The leader's clocks must all agree that it runs. `elapsed` continues while the machine is suspended.
 - The follower counts by `monotonic`, which may only be late.
 - A process does not know what the one before has promised, so it starts with a promise for every group.
 """

@@ -339,7 +339,7 @@ class ReadRounds:
             waiter.done(outcome)
 
     def fail_attempt(self, member: Member, error: RaftError) -> None:
-        """Ends the attempt under way. The reads that wait for the next one are scheduled anew."""
+        """Ends the attempt under way. The reads that wait for the next one are scheduled again."""
         member.peer = 0
         self._end_attempt(member, error)
 

@@ -58,7 +58,7 @@ def test_a_pattern_does_not_find_nobody_in_silence(client, caplog):
     """In the prefix or a label."""
     assert not [*client.devices.list("a*")]
     assert not client.devices.count(labels={"site": "os*"})
-    assert caplog.text.count("is no pattern") == 2
+    assert caplog.text.count("is not a pattern") == 2
 
 
 def test_a_page_fits_a_response_however_its_documents_grow(client, monkeypatch):

@@ -145,7 +145,7 @@ def test_a_key_has_one_row_one_user_and_its_latest_expiry(cluster):
 
     assert (cluster.reaches(token), mirror.reaches(token)) == ("a:1", "a:1")
     assert len(cluster.gate.table.rows) == rows + 1
-    with pytest.raises(HoldfastError, match="signs tokens of user lamps"):
+    with pytest.raises(HoldfastError, match="signs the tokens of user lamps"):
         cluster.create("lamp-*", public_key=key)
 
 

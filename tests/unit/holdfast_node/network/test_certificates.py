@@ -200,7 +200,7 @@ def test_files_that_only_grpc_rejects_are_not_used(tmp_path):
     for_key_agreement = x509.KeyUsage(*[False] * 4, True, *[False] * 4)
 
     with pytest.raises(
-        ConfigError, match=r"gRPC, which nodes and the SDK use, cannot .*\(.*name constraint.*\)"
+        ConfigError, match=r"gRPC, which nodes use to call each other, cannot .*\(.*name constraint.*\)"
     ):
         NodeCertificates(config_of(tmp_path, tls=node_of(tmp_path, root).table(root)))
     with pytest.raises(credentials.CredentialsError, match="digitalSignature"):

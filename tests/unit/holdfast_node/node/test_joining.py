@@ -176,7 +176,7 @@ def test_a_removed_node_that_has_lost_its_peers_asks_for_no_id(tmp_path: Path) -
     cluster.nodes = [pb.Node(id=1, address=cluster.address, incarnation=11)]
     make_directory(tmp_path / "d", 77)
 
-    with pytest.raises(JoinRefusedError, match=r"is no member of the cluster.*holdfast node reset"):
+    with pytest.raises(JoinRefusedError, match=r"is not a member of the cluster.*holdfast node reset"):
         with_cluster(cluster, lambda: settle(config_of(cluster, tmp_path / "d")))
     assert cluster.asked == []
 

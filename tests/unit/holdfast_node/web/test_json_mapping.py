@@ -19,7 +19,7 @@ from holdfast_node.web.json_mapping import STEP_BYTES, Printer, parsed
     [
         ("", "not JSON"),
         ("[]", "must be a JSON object"),
-        ('{"kee":1}', "kee is no field of PutRequest"),
+        ('{"kee":1}', "kee is not a field of PutRequest"),
         ('{"valueText":"a","value_text":"b"}', "value_text is given twice"),
         ('{"key":{"key":"YQ==","keyText":"a"}}', "key.key_text excludes key"),
         ('{"put":{"value":"hello world"}}', "put.value must be base64"),
@@ -35,7 +35,7 @@ from holdfast_node.web.json_mapping import STEP_BYTES, Printer, parsed
         ('{"valueText":{"on":true}}', "is an object; write JSON as a string"),
         ('{"key":"mode"}', 'is "mode"; its fields are: namespace, key, keyText'),
         ('{"put":{"ifRevision":null}}', "put.if_revision is null"),
-        ('{"\\u001b[2J":1}', r"\\x1b\[2J is no field"),
+        ('{"\\u001b[2J":1}', r"\\x1b\[2J is not a field"),
         pytest.param("[" + "0," * 100_000 + "0]", "100000 values", id="long"),
         pytest.param(
             '["' + "\\\\" * 99_999 + '",' + "0," * 100_000 + "0]", "100000 values", id="after escapes"

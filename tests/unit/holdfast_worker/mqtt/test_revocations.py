@@ -62,5 +62,5 @@ def test_a_bridge_that_cannot_learn_the_list_stops(nodes, step, reason):
     """At its start, and later."""
     nodes.answer = error(reason, "no")
 
-    with pytest.raises(RetryError, match="cannot learn which are revoked"):
+    with pytest.raises(RetryError, match="until it can find out which devices are revoked"):
         asyncio.run(nodes.known.load() if step == "load" else nodes.known.follow(print))

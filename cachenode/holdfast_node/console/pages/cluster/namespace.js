@@ -1,4 +1,4 @@
-// One namespace: its figures over time, hot keys, limits and settings.
+// One namespace: its statistics over time, hot keys, limits and settings.
 import {
   Button,
   Card,
@@ -219,14 +219,14 @@ const ageMsOf = ({ mirrorAgeS }) => (mirrorAgeS === undefined ? null : 1000 * mi
 
 function Figures({ row, points }) {
   if (!row.rates) {
-    return html`<${Nothing} icon="lock" title="You do not have the right to see its figures">
-      They need the role <code>monitor</code>, or the right to read all keys of the namespace.
+    return html`<${Nothing} icon="lock" title="You do not have permission to see its statistics">
+      They need the role <code>monitor</code>, or permission to read all keys of the namespace.
     <//>`;
   }
   const chart = (each) =>
-    html`<${Card} title=${each.label} description=${points.isPartial && "Earlier figures are not from all nodes"}><${Chart} ...${each} points=${points} height=${150} /><//>`;
+    html`<${Card} title=${each.label} description=${points.isPartial && "Earlier statistics are not from all nodes"}><${Chart} ...${each} points=${points} height=${150} /><//>`;
   return html`
-    ${row.rates.isPartial && html`<${Notice} tone="warn">A node has given no figures. Rates, hit ratio and latency are those of the others.<//>`}
+    ${row.rates.isPartial && html`<${Notice} tone="warn">A node has reported no statistics. Rates, hit ratio and latency cover only the other nodes.<//>`}
     <${RateStats} row=${row}>
       <${Stat} label="Memory" value=${sizeText(row, "bytes", format.bytes)} hint="Keys: ${sizeText(row, "keys", format.count)}" />
       ${isCopy(row) && html`<${Stat} label="Mirror's age" value=${format.duration(ageMsOf(row))} hint="Behind its source" />`}
@@ -238,7 +238,7 @@ function Figures({ row, points }) {
 
 function Details({ status, row, points }) {
   if (!row)
-    return html`<${Nothing} icon="search" title="No such namespace">It does not exist, or you have no right in it.<//>`;
+    return html`<${Nothing} icon="search" title="No such namespace">It does not exist, or you have no permission on it.<//>`;
   const { name } = row.namespace;
   const commands = [
     ["Show it with its counters", `namespace show ${format.shellWord(name)}`],

@@ -37,7 +37,7 @@ export function badgesOf(node, status) {
 
 export const stateOf = (node, status) => html`<span class="row">${badgesOf(node, status)}</span>`;
 
-/** Nodes report load and memory to the placement leader. Without either of them, these figures are old. */
+/** Nodes report load and memory to the placement leader. Without either of them, these values are old. */
 export const isHeard = (node, status) => isUp(node) && Boolean(node.heardMsAgo) && !status.placementProblem;
 export const loadOf = (node, status) => (isHeard(node, status) ? (node.busyPercent ?? 0) / 100 : null);
 export const memoryOf = (node, status) =>

@@ -23,7 +23,7 @@ export const Nothing = (props) => html`<${Card}><${Empty} ...${props} /><//>`;
 export const mayMonitor = (status) => Boolean(status.nodes);
 
 export function NeedsMonitor({ what }) {
-  return html`<${Nothing} icon="lock" title="You do not have the right to see ${what}">
+  return html`<${Nothing} icon="lock" title="You do not have permission to see ${what}">
     An administrator can give you the role <code>monitor</code>.
   <//>`;
 }

@@ -1,4 +1,4 @@
-// The figures of a NamespaceStatus. They are null where the user may not see them, or no replica has answered.
+// The statistics of a NamespaceStatus. They are null where the user may not see them, or no replica has answered.
 import { format, html, Stat, Stats } from "../../kit.js";
 import { JOBS_NAMESPACE } from "../fleet/scope.js";
 import { atLeast } from "./cells.js";

@@ -88,7 +88,7 @@ function Summary({ found }) {
     ${found.unconfirmed?.map(
       (pointer) => html`<${Notice} tone="warn">
         The device has not confirmed <${Path} pointer=${pointer} />. It went down during a soak time, or may still run a
-        value that a rollout or its undo has deleted: then set one.
+        value that a rollout or its undo has deleted: in that case, set a value.
       <//>`,
     )}
     ${found.unfetched && html`<${Notice}>A rollout waits for this device to fetch its settings.<//>`}

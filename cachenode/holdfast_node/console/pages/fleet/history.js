@@ -17,7 +17,7 @@ function When({ ms }) {
 
 /** `query` is from useChanges. The card adds who and when to `columns`, if that is known. */
 export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
-  const first = useSession().identity?.enabled ? "" : "turn rights on and ";
+  const first = useSession().identity?.enabled ? "" : "enable access control and ";
   const table = ({ changes = [], more }) => {
     const author = { title: "By", cell: (row) => html`<${Author} row=${row} namespace=${namespace} />` };
     const time = { title: "When", cell: (row) => html`<${When} ms=${timeOf(row)} />` };

@@ -27,7 +27,7 @@ function doubtOf({ desired, reported, replaced, pointer, json }) {
   const similar = [...desired.keys(), ...reported.keys()].find((each) => loosely(each) === loosely(pointer));
   if (similar) return html`The device has a field with nearly this name: <${Path} pointer=${similar} />`;
   const looksTyped = /^"(true|false|null|-?\d+(\.\d+)?)"$/.test(json);
-  return looksTyped ? "This is stored as text. Choose another type if it is none." : "";
+  return looksTyped ? "This is stored as text. Choose another type if it is not meant as text." : "";
 }
 
 /** `desired` is a Map of the fields that the user has seen. `found` is the live document. */

@@ -16,7 +16,7 @@ export function useKeyCount(name) {
 
 function PrefixNotice({ page, namespace, prefixes }) {
   const link = (prefix) => html` <a href=${href(page, { namespace, prefix })}><${Text} mono value=${prefix} /></a>`;
-  return html`<${Notice}>Your rights cover the names that begin with:${prefixes.map(link)}<//>`;
+  return html`<${Notice}>Your permissions cover the names that begin with:${prefixes.map(link)}<//>`;
 }
 
 /**

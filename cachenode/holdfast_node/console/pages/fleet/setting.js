@@ -26,7 +26,7 @@ async function checkExists({ namespace, device }) {
   if (!item) throw refusal("not_found", "There is no such device any more.");
 }
 
-/** Returns a function that sends an update. After an unknown outcome it repeats the request with the same id. */
+/** Returns a function that sends an update. After an unknown outcome it retries the request with the same id. */
 function useUpdate() {
   const unsettled = useRef(null);
   return async (request) => {

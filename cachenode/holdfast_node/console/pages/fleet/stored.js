@@ -46,7 +46,7 @@ export function useStored(namespace, key, load, ages = () => false) {
 
 /**
  * A history makes a node search its whole shard. So it is read again only when `version` has changed, and after a
- * pause. When `ownChanges` rises, it is read at once: the user looks for that change.
+ * pause. When `ownChanges` rises, it is read immediately: the user looks for that change.
  */
 export function useChanges(method, request, version, ownChanges = 0) {
   const load = async (signal) => {

@@ -85,7 +85,7 @@ def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]
     try:
         _matcher(f"(?:{pattern}){{0}}", PATTERN_SIZES[0])
     except ValueError:
-        raise invalid(where, f"{pattern[:80]!r} is no regular expression: check its syntax") from None
+        raise invalid(where, f"{pattern[:80]!r} is not a regular expression: check its syntax") from None
     raise invalid(where, f"is larger than {PATTERN_SIZES[-1] // MIB} MiB when compiled: {_SHORTEN}")
 
 

@@ -124,7 +124,7 @@ def _unknown(word: str, draft: str) -> str:
         return ""
     likely = difflib.get_close_matches(word[:40], _KEYWORDS - {"id"}, 1, 0.75)
     advice = "put settings under `properties`, and x- before your own words"
-    return "is no keyword of JSON Schema: " + (f"write {likely[0]}, or {advice}" if likely else advice)
+    return "is not a JSON Schema keyword: " + (f"write {likely[0]}, or {advice}" if likely else advice)
 
 
 def _types(part: Json) -> list[Any]:
@@ -136,7 +136,7 @@ def _misspelled(word: str, part: Json, draft: str) -> str:
     """Of values that another draft or language allows. The library refuses them without saying why."""
     value = part[word]
     if word == "type" and (wrong := [name for name in _types(part) if name not in _TYPES]):
-        return f"{patches.dumps(wrong[0])[:40]} is no type: write one of {', '.join(_TYPES)}"
+        return f"{patches.dumps(wrong[0])[:40]} is not a type: write one of {', '.join(_TYPES)}"
     if word == "required" and isinstance(value, bool):
         return 'is a list of names beside `properties`, such as ["mode"]'
     if word.startswith("exclusive") and isinstance(value, bool) != (draft == "draft-04"):

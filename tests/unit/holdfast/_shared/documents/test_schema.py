@@ -36,7 +36,7 @@ def names(count):
 @pytest.mark.parametrize(
     ("rules", "cause"),
     [
-        (of_a({"type": "int"}), 'a/type: "int" is no type: write one of string, integer'),
+        (of_a({"type": "int"}), 'a/type: "int" is not a type: write one of string, integer'),
         (of_a({"maximun": 1}), "write maximum"),
         (of_a({"required": True}), "list of names"),
         (of_a({"maximum": 1, "exclusiveMaximum": True}), "draft-04"),

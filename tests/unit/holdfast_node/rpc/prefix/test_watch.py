@@ -188,8 +188,16 @@ def test_a_wrong_request_is_refused_with_its_cause(tmp_path: Path) -> None:
             ({"prefix_text": "a" * 1025}, "INVALID_ARGUMENT", "this one has 1025"),
             ({"namespace": "No name"}, "INVALID_ARGUMENT", "not a valid name"),
             ({"namespace": "absent"}, "NOT_FOUND", "'absent'"),
-            ({"prefix": b"b", "point": point}, "INVALID_ARGUMENT", "point is not of the prefix b'b'"),
-            ({"prefix": b"a", "exact": True, "point": point}, "INVALID_ARGUMENT", "is not of the key b'a'"),
+            (
+                {"prefix": b"b", "point": point},
+                "INVALID_ARGUMENT",
+                "point does not belong to the prefix b'b'",
+            ),
+            (
+                {"prefix": b"a", "exact": True, "point": point},
+                "INVALID_ARGUMENT",
+                "does not belong to the key b'a'",
+            ),
             ({"exact": True}, "INVALID_ARGUMENT", "prefix is empty"),
             ({"point": b"garbage"}, "INVALID_ARGUMENT", "point is damaged"),
         ):

@@ -55,7 +55,7 @@ final class Addresses {
         onChange.run();
     }
 
-    /** All known addresses. One that the user has given counts as that, also if the map has it. */
+    /** All known addresses. One that the user has given counts as that, even if the map has it. */
     Map<InetSocketAddress, Target> resolved() {
         var found = new LinkedHashMap<InetSocketAddress, Target>();
         for (var target : targets()) {

@@ -4,7 +4,7 @@ import static holdfast.v1.Types.Reason.REASON_BUSY;
 
 import holdfast.v1.Types;
 
-/** Refuses a call at once if it would wait too long, so that an overload costs little memory and no throughput. */
+/** Refuses a call immediately if it would wait too long, so that an overload costs little memory and no throughput. */
 final class Admission {
     static final int ALWAYS_ADMITTED = 4096;
     static final int WAITING_MAX = 250_000;

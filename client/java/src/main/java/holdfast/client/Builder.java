@@ -68,7 +68,7 @@ public final class Builder {
         return this;
     }
 
-    /** A client whose keys and values are text. Returns at once: each call waits for a node within its own timeout. */
+    /** A client whose keys and values are text. Does not block: each call waits for a node within its own timeout. */
     public Holdfast<String, String> connect() {
         return connect(Codec.UTF8, Codec.UTF8);
     }

@@ -116,7 +116,7 @@ abstract class Call<T> {
         return freshness() == null;
     }
 
-    /** Whether its caller goes on before it has ended. Only then can a program tell the order of calls. */
+    /** Whether its caller continues before it has ended. Only then can a program tell the order of calls. */
     final boolean isAsync() {
         return onEnd != null;
     }

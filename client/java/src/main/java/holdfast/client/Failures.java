@@ -130,7 +130,7 @@ final class Failures {
         };
     }
 
-    /** The pause before the next attempt. The first retry starts at once, unless the node is busy. */
+    /** The pause before the next attempt. The first retry starts immediately, unless the node is busy. */
     static long backoffMs(Types.Error failure, int earlierFailures) {
         if (earlierFailures == 0 && failure.getReason() != Reason.REASON_BUSY) return 0;
         double jitter = ThreadLocalRandom.current().nextDouble(0.5);

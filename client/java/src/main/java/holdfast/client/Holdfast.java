@@ -117,7 +117,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         return new Transaction<>(pipeline, operations);
     }
 
-    /** Those of any number of keys that exist, not read at one moment. Fails if one of them cannot be read. */
+    /** Reads any number of keys, not as a snapshot, and returns those that exist. Fails if any cannot be read. */
     public Map<K, Item<K, V>> getMany(Collection<K> wanted, Read read) {
         var keys = new ArrayList<>(wanted);
         var calls = keys.stream().map(key -> operations.get(key, read)).toList();
@@ -137,7 +137,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         callAll(calls);
     }
 
-    /** The keys with a prefix, fetched as they are needed. Each page is consistent, but the whole is no snapshot. */
+    /** The keys with a prefix, fetched as they are needed. Each page is consistent, but the whole is not a snapshot. */
     public Stream<Item<K, V>> scan(K prefix, Read read) {
         var bytes = operations.bytesOf(prefix);
         Function<ByteString, ScanPage> fetch = from -> pipeline.call(new RangeCalls.Scan(bytes, from, read.get()));
@@ -194,7 +194,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
     }
 
     /**
-     * For generated stubs. It has TLS and the API token, waits for a node that answers, and repeats no call. Where a
+     * For generated stubs. It has TLS and the API token, waits for a node that answers, and retries no call. Where a
      * request without a namespace would mean "default", it gets this client's.
      */
     public Channel channel() {

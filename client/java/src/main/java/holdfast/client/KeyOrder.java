@@ -41,7 +41,7 @@ final class KeyOrder {
         if (turn.blockers == 0) start.accept(turn);
     }
 
-    /** All calls of the turn have ended. If it still waits, its followers go on waiting for what it waits for. */
+    /** All calls of the turn have ended. If it still waits, its followers keep waiting for what it waits for. */
     void finish(Turn ended) {
         if (ended.blockers > 0) return;
         unregister(ended);

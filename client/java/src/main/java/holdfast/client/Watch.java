@@ -13,7 +13,7 @@ import java.util.Queue;
 import java.util.stream.Stream;
 
 /**
- * The existing keys and then each change once, also when nodes fail. One thread iterates, and any may close. A SESSION
+ * The existing keys and then each change once, even when nodes fail. One thread iterates, and any may close. A SESSION
  * read of its client is never older than a change that it has shown.
  *
  * @param <K> the type of keys
