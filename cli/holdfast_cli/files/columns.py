@@ -35,7 +35,7 @@ _NAMES: Final[dict[str, Field]] = {
 _KEY_IF_ALONE: Final = {"name", "path", "parameter", "setting", "property", "variable"}
 _DESCRIPTIONS: Final = {"type", "datatype", "version", "lastmodifieddate", "arn", "description", "comment"}
 # `holdfast scan -o json` prints these beside the fields. They describe the copy that was read.
-_OF_A_READ: Final = {"revision", "level", "servedby", "appliedindex", "agems"}
+_OF_A_READ: Final = {"revision", "level", "servedby", "appliedindex", "agems", "bylease"}
 _POINTS_IN_TIME: Final = {
     "expires", "expiresat", "expireat", "expiry", "expirydate", "expiration", "expirationdate", "validuntil",
     "validto", "expiretime", "expirytime",

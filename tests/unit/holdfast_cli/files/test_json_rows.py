@@ -17,7 +17,7 @@ def test_what_scan_prints_is_copied_exactly():
     read = Read(
         '{"key_b64": "/w==", "value_b64": "AP8=", "revision": 7, "ttl_ms": 3, "level": "LINEARIZABLE"}\n'
         '{"key": " a ", "value": "base64:AP8=", "revision": 8, "ttl_ms": 0, "served_by": 1}\n'
-        '{"key": "b", "value": "", "revision": 9, "ttl_ms": 3600000, "age_ms": 0}\n'
+        '{"key": "b", "value": "", "revision": 9, "ttl_ms": 3600000, "age_ms": 0, "by_lease": false}\n'
     )
 
     assert read.rows == [
