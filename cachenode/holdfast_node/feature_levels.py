@@ -58,6 +58,7 @@ FEATURES: Final = {
     6: (
         "a cluster that starts from a list of nodes spreads its first shards over their hosts",
         "rollouts notice MQTT devices that crash, restart or sleep",
+        "write-behind stores no refused number by way of a later increment",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -97,6 +98,7 @@ POLICY_ORDERS_LEVEL: Final = 5
 
 SPREAD_FIRST_MAP_LEVEL: Final = 6
 TRIALS_LEVEL: Final = 6
+REFUSED_COUNTS_LEVEL: Final = 6
 
 
 def known(level: int) -> int:

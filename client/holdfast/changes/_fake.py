@@ -138,9 +138,10 @@ class FakeChanges:
             step.increment.initial = int(values[0])
         for queue, change in pending if set(after) == {"increment"} else ():
             is_doubted = not record or key in queue.discarded or queue.has_missed(record.revision)
+            is_refused = change and change.refusal and not change.refusal.startswith(NOT_YET)
             if change and change.counted_at:
                 yield queue, key, change.counted_from, change.counted_at
-            elif change.copied if change else is_doubted:
+            elif (change.copied or is_refused) if change else is_doubted:
                 yield queue, key, step.increment.initial, 0
 
     def _follow_history(self, cached: Any = ()) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from holdfast._shared.retry import NOT_YET
 from holdfast.errors import Reason
 
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
@@ -16,6 +17,7 @@ from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, REMOVAL, TOUC
 from holdfast_node.cache.operations import integer_of
 from holdfast_node.cache.queues.change_queue import ChangeQueue, QueuedKeyspace
 from holdfast_node.cache.results import OpResult, QueuedChange
+from holdfast_node.feature_levels import REFUSED_COUNTS_LEVEL
 
 _NO_NUMBER: Final = OpResult(
     int(Reason.WRONG_TYPE),
@@ -58,7 +60,11 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         for queue, change in pending.items():
             if change and change.marks and change.marks[2]:
                 counts.append(Count(queue, step.key, *change.marks[1:3]))
-            elif _is_doubtful(queue, change) if change else record is None or queue.doubts(step.key, record):
+            elif (
+                _is_doubtful(queue, change, space.level)
+                if change
+                else record is None or queue.doubts(step.key, record)
+            ):
                 counts.append(Count(queue, step.key, start))
     if op.txn is None or not steps:
         return changed[0] if changed else op, counts
@@ -67,8 +73,10 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
     return op._replace(txn=txn), counts
 
 
-def _is_doubtful(queue: ChangeQueue, change: QueuedChange) -> bool:
-    """The row may be newer than a copied key, or than a change from before a recovery."""
+def _is_doubtful(queue: ChangeQueue, change: QueuedChange, level: int) -> bool:
+    """The row lacks a refused change. It may be newer than a copied key, or a change before a recovery."""
+    if level >= REFUSED_COUNTS_LEVEL and change.refusal and not change.refusal.startswith(NOT_YET):
+        return True
     return change.copied or change.revision <= queue.first_revision_at(change.key)
 
 

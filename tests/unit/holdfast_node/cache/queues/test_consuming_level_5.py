@@ -144,6 +144,19 @@ def test_an_increment_trusts_no_change_from_before_a_recovery(state):
     assert take(state).changes.changes[0].marks == (0, 3, state.revision, False)
 
 
+@pytest.mark.parametrize(
+    ("level", "reason", "is_marked"), [(6, "bad", True), (6, "not yet: locked", False), (5, "bad", False)]
+)
+def test_an_increment_trusts_no_refused_write(state, level, reason, is_marked):
+    """The row has never had that number. Replicas of level 5 set no mark, so none may."""
+    state.apply(commands.encode_level(STAMP, level))
+    put(state, b"n", b"3")
+    confirm(state, revision=state.revision, refusals=[{"key": b"n", "reason": reason}])
+    apply(state, operation("increment", b"n", by=1))
+
+    assert take(state).changes.changes[0].marks == ((0, 3, state.revision, False) if is_marked else None)
+
+
 def test_a_merge_makes_no_older_key_trusted():
     """The queue of the other source began at a lower revision."""
     low, high = State(Policy()), State(Policy())
