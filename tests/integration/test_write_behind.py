@@ -18,7 +18,7 @@ from holdfast.patterns import BlockingCached, NotStoredError
 from holdfast.patterns._caching import caching
 from holdfast_cli.app import root
 from holdfast_worker.destinations import Database
-from holdfast_worker.run import Run, StoppedError
+from holdfast_worker.run import RetryError, Run, StoppedError
 from holdfast_worker.write_behind import job as write_behind
 
 from tests import warm
@@ -445,6 +445,25 @@ def test_a_counter_that_began_at_a_number_of_its_own_never_overwrites_its_row(si
     assert site.sql("SELECT n FROM views") == [(503,)]
 
 
+@pytest.mark.parametrize("ttl_ms", [None, 600_000], ids=["lasting", "invalidated"])
+def test_a_refused_increment_does_not_come_back_with_the_next_one(site, ttl_ms):
+    """In SQL the row would have 40. The key has 20, which includes the refused increment."""
+    name = f"stock{ttl_ms or 0}"
+    site.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value INT CHECK (value >= 0))")
+    with site.client(name) as client:
+        site.run(f"write-behind create {name} -n {name} --table {name}")
+        client.changes.wait("k", client.put("k", "10", ttl_ms=ttl_ms).revision)
+        for amount, reason in ((-20, "CHECK"), (30, "put the right sum")):
+            client.increment("k", amount, ttl_ms=ttl_ms)
+            with pytest.raises(HoldfastError, match=reason):
+                client.changes.wait("k")
+        assert site.sql(f"SELECT value FROM {name}") == [(10,)]
+        stored(client, "k", "40")
+        client.increment("k")
+        client.changes.wait("k")
+    assert site.sql(f"SELECT value FROM {name}") == [(41,)]
+
+
 def restart(site, client, name, key):
     """Returns when the job has started again, and has gone through all that is set aside."""
     site.run(f"job pause {name} --wait 30s")
@@ -598,6 +617,22 @@ def test_a_recovered_cluster_stops_the_job(site):
             await write_behind.work(run)
 
     in_this_process(site, "recovered", act)
+
+
+def test_a_failure_leaves_no_cancellation_behind_in_the_task_that_retries(site):
+    """In Python 3.11.2 that would turn each later timeout of the task into a CancelledError."""
+
+    async def act(run):
+        async def save(state):
+            if state["position"]:
+                raise RetryError("lost lease")
+
+        await run.client.put("k", "v")
+        with pytest.raises(RetryError, match="lost lease"):
+            await write_behind.work(Run(run.job, run.client, run.destination, {}, save))
+        assert not asyncio.current_task().cancelling()
+
+    in_this_process(site, "failing", act)
 
 
 def test_an_idle_job_leaves_the_database_alone(site):

@@ -45,7 +45,8 @@ async def work(run: Run) -> None:
     try:
         job = WriteBehind(run)
         async with contextlib.aclosing(job):
-            await job.run()
+            # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
+            await asyncio.create_task(job.run())
     except Unusable as problem:
         raise RetryError(str(problem)) from None
     except HoldfastError as problem:
