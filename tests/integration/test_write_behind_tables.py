@@ -343,7 +343,7 @@ def test_a_value_that_breaks_its_reader_is_refused(database):
     forged = b"\xffD\x01" + DeviceRecord(created_ms=1 << 63).SerializeToString()
     reasons = database.store(worker, {"forged": forged, "text": "{}"})
     assert "cannot be read" in reasons["forged"]
-    assert "no device document" in reasons["text"]
+    assert "not a device document" in reasons["text"]
 
 
 @postgresql
@@ -635,7 +635,7 @@ def test_a_table_that_cannot_work_is_named_at_once(database, definition, more, m
         ("secret", "must have a form such as"),
         ("postgresql://u:x@secret@h/d", "%40"),
         ("sqlite://", "in memory"),
-        ("sqlite:///{}/missing.db", "finds no database at"),
+        ("sqlite:///{}/missing.db", "cannot find a database at"),
         ("postgresql://u:secret@/d?host={}", "cannot connect to the database: .*No such file"),
     ],
 )

@@ -46,29 +46,29 @@ $ holdfast write-behind create users --prefix user/ --table users --column name,
 $ holdfast write-behind refused users
 """
 CREATE_EXAMPLES = """
-# Keys and values in a new table, beginning with the keys that exist
+# Store keys and values in a new table, including the keys that already exist
 $ holdfast write-behind create notes --prefix note/ --table notes --create-table --copy
 
-# Fields of JSON values in the columns of a table; the key user/7 has the row with the primary key 7
+# Store JSON fields in columns; the key user/7 goes to the row with the primary key 7
 $ holdfast write-behind create users --prefix user/ --table shop.users --column name,city=address.city
 
-# A column of rows that the application creates
+# Update one column in rows that the application creates
 $ holdfast write-behind create seen --prefix seen/ --table users --value last_seen --update-only
 
-# A key of two columns: member/7/3 has the row of team 7 and user 3
+# Use a composite key; member/7/3 goes to the row of team 7 and user 3
 $ holdfast write-behind create members --prefix member/ --table members --key team_id,user_id --column role
 
-# Device documents
+# Store device documents
 $ holdfast write-behind create fleet -n fleet --devices --table devices --column desired,fw=reported.firmware
 """
 RESOLVE_EXAMPLES = """
-# The cluster or the database was restored: for each key, the newer side wins
+# After a restore of the cluster or the database, let the newer side win for each key
 $ holdfast write-behind resolve users
 
-# It has listed keys as unclear, and their rows are right
+# If the command listed keys as unclear, and you know that their rows are right
 $ holdfast write-behind resolve users --unclear database
 
-# Store every key over its row
+# Overwrite the rows with all keys in the cache
 $ holdfast write-behind resolve users --trust cache
 """
 
@@ -76,7 +76,7 @@ $ holdfast write-behind resolve users --trust cache
 _take_over_option = click.option(
     "--take-over",
     is_flag=True,
-    help="Also if the table belongs to a job of another cluster, which then stops.",
+    help="Take the table even if a job of another cluster owns it. That job then stops.",
 )
 
 
@@ -84,23 +84,25 @@ def register(root: click.Group) -> None:
     """Registers the commands."""
     group = noun(root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES)
     verb(group, "create", CREATE_EXAMPLES)(create)
-    verb(group, "refused", "# Keys and reasons\n$ holdfast write-behind refused users")(refused)
-    verb(group, "retry", "# After a column was widened\n$ holdfast write-behind retry users")(retry)
+    verb(group, "refused", "# List keys and reasons\n$ holdfast write-behind refused users")(refused)
+    verb(group, "retry", "# Retry after widening a column\n$ holdfast write-behind retry users")(retry)
     verb(group, "discard", "# Give up one write\n$ holdfast write-behind discard users user/7")(discard)
     verb(group, "resolve", RESOLVE_EXAMPLES)(resolve)
 
 
 @click.argument("name")
 @destination_option
-@click.option("--table", metavar="[SCHEMA.]TABLE", required=True, help="A table has at most one job.")
-@click.option("--prefix", default="", help="Store the keys that begin with this. Default: all.")
+@click.option(
+    "--table", metavar="[SCHEMA.]TABLE", required=True, help="The table to write. It can have only one job."
+)
+@click.option("--prefix", default="", help="Store only the keys with this prefix. Default: all keys.")
 @click.option(
     "--key",
     metavar="COLUMN,...",
-    help="Column for the key without the prefix, or one for each part between slashes."
+    help="Column for the key without its prefix, or one column for each part between slashes."
     " Default: the primary key.",
 )
-@click.option("--keep-prefix", is_flag=True, help="The key's column gets the prefix too.")
+@click.option("--keep-prefix", is_flag=True, help="Include the prefix in the key column.")
 @click.option(
     "--value", metavar="COLUMN", help="Column for the whole value. Default without --column: value."
 )
@@ -108,42 +110,46 @@ def register(root: click.Group) -> None:
     "--column", "columns", metavar="COLUMN[=FIELD],...", multiple=True,
     help="Columns for fields of a JSON value. May be repeated.",
 )  # fmt: skip
-@click.option("--devices", is_flag=True, help="Store documents. Default columns: desired, reported, labels.")
+@click.option(
+    "--devices", is_flag=True, help="Store device documents. Default columns: desired, reported, labels."
+)
 @click.option("--round", "rounds", is_flag=True, hidden=True)
-@click.option("--update-only", is_flag=True, help="Neither add nor delete rows: such writes are refused.")
+@click.option("--update-only", is_flag=True, help="Only update existing rows; refuse inserts and removals.")
 @click.option(
     "--create-table",
     is_flag=True,
-    help="Create the table if it is missing. Columns are text, or COLUMN:TYPE.",
+    help="Create the table if it is missing. Columns are text unless written as COLUMN:TYPE.",
 )
-@click.option("--copy", is_flag=True, help="Also store the keys that exist.")
+@click.option("--copy", is_flag=True, help="Also store the keys that already exist.")
 @click.option(
     "--accept", "accepts", metavar="RISK", multiple=True,
-    help="Accept the risk that a refusal has named. May be repeated.",
+    help="Accept a risk that a refusal names. May be repeated.",
 )  # fmt: skip
 @_take_over_option
-@click.option("--replace", is_flag=True, help="If the job exists, give it these options. Its queue stays.")
+@click.option("--replace", is_flag=True, help="Replace the options of an existing job, keeping its queue.")
 @click.option(
     "--queue-size",
     type=BYTES,
     help="Size of the queue in each shard. While it is full, writes are refused. Default: 64MiB.",
 )
-@click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
+@click.option("--no-wait", is_flag=True, help="Do not wait for the table check and the copy.")
 @cluster_options
 @namespace_option
 def create(options: Options, **asked: Any) -> None:
-    """Connects a prefix to a table of PostgreSQL or SQLite.
+    """Connects a prefix to a table in PostgreSQL or SQLite.
 
-    From now on a worker stores each write in the table. Only `del --remove` deletes a row; expiry, eviction
-    and other deletes do not. If the worker finds that it cannot write the table, no job is left behind.
+    From now on, a worker stores each write under the prefix in the table. Only a removal, such as
+    `del --remove`, deletes a row; expiry, eviction and other deletes do not. If the worker cannot write the
+    table, the command fails and leaves no job behind.
 
-    Put a name with . , : or = in double quotes. TYPE is text, integer, number, boolean, json, timestamp or
-    bytes. With --copy, a key that has a time to live replaces no row, as it may be a cached copy of it.
+    If a name contains . , : or =, put it in double quotes. TYPE is text, integer, number, boolean, json,
+    timestamp or bytes. --copy does not overwrite a row with a key that has a TTL, because that key may be
+    only a cached copy of the row.
 
-    After a promotion, the job first compares keys and rows, as with `holdfast write-behind resolve`.
+    In a promoted mirror, the job first compares keys and rows, as `holdfast write-behind resolve` does.
     """
     request = managing.Asked(**asked)
-    continues = f"if job {request.name} exists, it goes on: see `holdfast job show {request.name}`"
+    continues = f"if job {request.name} exists, it continues: see `holdfast job show {request.name}`"
     run(managing.create(options, request), continues=continues)
 
 
@@ -155,7 +161,8 @@ def create(options: Options, **asked: Any) -> None:
 def refused(options: Options, namespace: str | None, name: str, limit: int) -> None:
     """Lists the writes that the database has refused, with the reasons.
 
-    They are kept until they are retried, replaced by a later write, or discarded. -o json has their values.
+    A refused write is kept until you retry it, discard it or write its key again. A reason that begins with
+    "not yet:" means that the write is only delayed. -o json also prints the values.
     """
     found = run(managing.refused(options, job_path(namespace, name), limit + 1))
     print_rows(options, found[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
@@ -170,13 +177,13 @@ def _refusal_fields(change: Change) -> Fields:
 @click.argument("name")
 @job_options
 def retry(options: Options, namespace: str | None, name: str) -> None:
-    """Tries the refused writes again, which the job never does by itself.
+    """Retries the refused writes, which the job never does by itself.
 
-    They replace what their rows have by now, so discard the outdated ones first.
-    Exit code 1: some are refused again.
+    The writes overwrite whatever their rows hold now, so discard outdated ones first. The exit code is 1 if
+    any write is refused again.
     """
     counts = run(
-        managing.retry(options, job_path(namespace, name)), continues="the job tries them all the same"
+        managing.retry(options, job_path(namespace, name)), continues="the job still retries the writes"
     )
     print_line(options, counts, f"{counts['stored']} stored, {counts['refused']} still refused")
     if counts["refused"]:
@@ -185,15 +192,15 @@ def retry(options: Options, namespace: str | None, name: str) -> None:
 
 @click.argument("name")
 @click.argument("keys", nargs=-1)
-@click.option("--all", "everything", is_flag=True, help="All refused writes.")
+@click.option("--all", "everything", is_flag=True, help="Discard all refused writes.")
 @job_options
 def discard(
     options: Options, namespace: str | None, name: str, keys: tuple[str, ...], everything: bool
 ) -> None:
-    """Gives up refused writes: they never reach the table.
+    """Discards refused writes, so that they never reach the table.
 
-    A key that is still in the cache differs from its row until it is written or deleted. The job is
-    paused meanwhile. Exit code 1: a key has no refused write.
+    The job is paused while the command runs. A key that is still in the cache differs from its row until
+    you write or delete it. The exit code is 1 if one of the keys has no refused write.
     """
     if bool(keys) == everything:
         raise click.UsageError("give keys, or --all")
@@ -218,21 +225,23 @@ def discard(
 @click.option(
     "--unclear",
     type=click.Choice(["cache", "database"]),
-    help="The side that wins where `newer` cannot decide. A row without a key always stays, and so do the"
-    " columns that the job does not fill.",
+    help="The side that wins where `newer` cannot decide. Rows without a key, and columns that the job does"
+    " not fill, are always kept.",
 )
 @_take_over_option
-@click.option("--confirm", metavar="NAME", help="With --trust database: the job's name.")
-@click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
+@click.option(
+    "--confirm", metavar="NAME", help="The job's name, to confirm --trust database without a prompt."
+)
+@click.option("--no-wait", is_flag=True, help="Do not wait for the comparison and the copy.")
 @job_options
 def resolve(options: Options, namespace: str | None, name: str, **asked: Any) -> None:
-    """Says which side is right after a restore or a recovery, and lets the job go on.
+    """Reconciles keys and rows after a restore or a recovery, and resumes the job.
 
     \b
     newer     Keys that are newer than their rows are stored, and older ones deleted.
-              If that is unclear for a key, it is listed and nothing is changed.
-    cache     Every key is stored again, over its row. Rows without a key stay.
-    database  The keys of the prefix and their queued writes are deleted.
+              If that is unclear for any key, those keys are listed and nothing changes.
+    cache     Every key is stored again and overwrites its row. Rows without a key stay.
+    database  The keys under the prefix and their queued writes are deleted.
     both      Nothing is copied or deleted. Queued writes are stored.
     """  # noqa: D301 - click's mark for lines that stay as they are
     if asked["unclear"] and asked["trust"] != "newer":

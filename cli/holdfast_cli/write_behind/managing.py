@@ -85,7 +85,7 @@ def _mapping_of(asked: Asked) -> mapping.Mapping:
             example = f"{field.column}=reported.{field.path[0]}"
             raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
     for risk in set(asked.accepts) - {*mapping.RISKS, *mapping.FORMER_RISKS}:
-        raise click.UsageError(f"--accept {risk!r} is none of {', '.join(mapping.RISKS)}")
+        raise click.UsageError(f"--accept {risk!r} is not one of {', '.join(mapping.RISKS)}")
     if asked.update_only and asked.create_table:
         raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
     return mapping.Mapping(

@@ -18,13 +18,13 @@ RISKS: Final = {
     "unloaded-defaults": "the default of a field that a loader of `Cached` leaves out replaces its column",
     "untyped-key": "a key is stored as text, so it misses a row that has it as a number",
     "base64": "a string for a binary column is decoded as base64, and a text column gets bytes as base64",
-    "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
-    "json-strings": "a string is stored in JSON's quotes, again each time that it is loaded and saved so",
+    "text-as-bytes": "a string for a binary column is stored as text, even if it is base64",
+    "json-strings": "a string is stored with JSON quotes, and gains more at each load and save",
     "other-spellings": "a time, UUID or JSON is not spelled as the ORM does in SQLite, whose queries miss it",
-    "cascades": "the database may delete or change rows whose keys stay, also one whose move was refused",
+    "cascades": "the database may delete or change rows whose keys stay cached, even after a refused move",
     "late-removals": "a row that is written just after its parent's removal may escape the cascade",
     "soft-deletes": "a removal counts as stored though its row stays, and a later write gets that old row",
-    "spreading-triggers": "a trigger may change rows of jobs behind their keys, and in another order",
+    "spreading-triggers": "a trigger may change a job's rows without changing their keys, and out of order",
     "hidden-rows": "the removal of a row that the worker cannot see counts as stored",
     "inheritance": "a key may have several rows, which are all changed",
 }
@@ -35,7 +35,7 @@ FORMER_RISKS: Final = ("changing-triggers", "converted-values")
 _NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
 _PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
 _SOURCE: Final = re.compile(rf"\s*(?P<column>{_NAME})(?::(?P<type>\w+))?(?:=(?P<path>{_PATH}))?(?:,(?=.)|\Z)")
-_QUOTING: Final = 'put a name with . , : or = in double quotes, as in SQL: "a.b"'
+_QUOTING: Final = 'if a name contains . , : or =, put it in double quotes: "a.b"'
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -135,7 +135,7 @@ def _sources(text: str) -> list[Source]:
         if not (found := _SOURCE.match(text, at)):
             raise ValueError(f"{text!r} is not COLUMN[:TYPE][=FIELD]; {_QUOTING}")
         if found["type"] not in (None, *TYPES):
-            raise ValueError(f"the type {found['type']!r} is none of {', '.join(TYPES)}")
+            raise ValueError(f"the type {found['type']!r} is not one of {', '.join(TYPES)}")
         sources.append(Source(_names(found["column"])[0], _names(found["path"] or ""), found["type"] or ""))
         at = found.end()
     return sources

@@ -51,8 +51,8 @@ class Peers:
                 ended = True
             elif lives is None:
                 self._advice[name] = (
-                    f"if job {found.job} of cluster {found.notes.cluster} is gone,"
-                    f" take its table with --take-over or delete its row in {POSITIONS}"
+                    f"if job {found.job} of cluster {found.notes.cluster} is idle, pause and resume it;"
+                    f" if it is gone, use --take-over or delete its row in {POSITIONS}"
                 )
             elif not found.notes.incarnation:
                 self._advice[name] = f"job {found.job} must run, on a worker newer than 0.3.0"
@@ -107,7 +107,7 @@ class Peers:
         await self.ended(positions, self._neighbours.escaping(positions))
         for parent, child in self._neighbours.escaping(positions).values():
             raise Unusable(
-                f"a removal in table {parent[1]} cascades into table {child[1]}, and jobs write both. So"
+                f"a removal in table {parent[1]} cascades into table {child[1]}, and jobs write both, so"
                 f" {RISKS['late-removals']}, and keep its other columns and its children. If your programs"
                 " move or remove children before their parent, give the job --accept late-removals"
             )

@@ -35,13 +35,13 @@ async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
     """
     async with tracker.at_rest(job, RELEASE_S) as before:
         if before.holder:
-            raise ProcedureError(f"job {job.path} is still at work, so nothing was discarded: try again")
+            raise ProcedureError(f"job {job.path} is still running, so nothing was discarded: try again")
         count = await _discard(tracker, job, keys)
         after = await tracker.jobs.get(job.namespace, job.name)
         if after is None or after.revision != before.revision:
             raise UnfinishedError(
-                f"job {job.path} was resumed or changed meanwhile, so a discarded write may have been stored:"
-                " look at its row"
+                f"job {job.path} was resumed or changed during the command, so a discarded write may have"
+                " been stored: check its row"
             )
         return count
 
@@ -84,7 +84,7 @@ async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
         await asyncio.sleep(POLL_S)
     problem = await tracker.problem_of(entry)
     tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
-    raise ProcedureError(f"they were not all tried yet, and will be: see `holdfast job show {job.path}`")
+    raise ProcedureError(f"some writes are still waiting to be retried: see `holdfast job show {job.path}`")
 
 
 async def _pages(tracker: Tracker, job: Job) -> AsyncIterator[ChangePage]:

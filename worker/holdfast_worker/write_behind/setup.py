@@ -150,7 +150,7 @@ async def resolve(
     if trust == "database":
         tracker.note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
     elif trust == "both" and old is None:
-        tracker.note("warning: the job had no queue, so keys that were written meanwhile are not stored")
+        tracker.note("warning: the job had no queue, so keys written without one are not stored")
     elif trust == "both" and state.is_copying:
         tracker.note("warning: the job's copy had not ended, and its remaining keys are not stored")
     past = _past(settings, state, old) if trust == "newer" else None

@@ -43,7 +43,7 @@ SHOWN_CHARACTERS_MAX: Final = 1024
 
 def undecided(run: Run, why: str) -> StoppedError:
     command = f"holdfast write-behind resolve {run.job.path} --trust newer"
-    return StoppedError(f"{why}. To compare keys and rows, and continue: {command}")
+    return StoppedError(f"{why}. To compare keys and rows and continue, run: {command}")
 
 
 class Claim:
@@ -144,7 +144,7 @@ class Claim:
             why = "is running"
         raise StoppedError(
             f"table {self._label} belongs to {seen.owner}, which {why}. Check the destination. To stop that"
-            " job and take its table, repeat the command with --take-over"
+            " job and take its table, run the command again with --take-over"
         )
 
     async def _mirror(self) -> side.Settings | None:

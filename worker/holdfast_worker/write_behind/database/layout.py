@@ -39,7 +39,7 @@ def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], li
             raise Unusable(f"column {column.name} of table {mapping.label} {twice}")
     lacking = [column.name for column in columns if column.is_required and column not in filled]
     if lacking and not mapping.only_updates:
-        others = f". The same holds for {','.join(lacking[1:])}" if lacking[1:] else ""
+        others = f". The same applies to {','.join(lacking[1:])}" if lacking[1:] else ""
         raise Unusable(
             f"column {lacking[0]} of table {mapping.label} is NOT NULL, and the job has nothing for it:"
             f" give it a default in the database, or give the job --column for it, or --update-only{others}"
@@ -64,7 +64,7 @@ def _sources(mapping: Mapping, columns: Sequence[Column], *, may_be_none: bool) 
         return found
     wanted = " or ".join(source.column for source in mapping.default_sources)
     raise Unusable(
-        f"table {mapping.label} has no column {wanted}: say what its columns get with --column or --value."
+        f"table {mapping.label} has no column {wanted}: name the columns to fill with --column or --value."
         f" It has: {_listed(columns)}"
     )
 

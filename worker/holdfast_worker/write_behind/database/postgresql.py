@@ -179,7 +179,7 @@ class Postgresql(Dialect):
             if found := connection.exec_driver_sql(_FIND, (name,)).first():
                 self.schema, self.table, self._oid, kind, persistence = found
                 if kind not in "rp":
-                    raise Unusable(f"{self.table} is a view or the like: name a table")
+                    raise Unusable(f"{self.table} is not a table, but a view or similar: name a table")
                 if persistence != "p":
                     raise Unusable(f"table {self.table} is UNLOGGED, so a crash would empty it")
                 return True

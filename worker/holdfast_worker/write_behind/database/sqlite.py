@@ -64,7 +64,7 @@ class Sqlite(Dialect):
 
     def _connect(self) -> sqlite3.Connection:
         if not (self._path.parent if self._creates else self._path).exists():
-            raise Unusable(f"the worker finds no database at {self._path}")
+            raise Unusable(f"the worker cannot find a database at {self._path}")
         connection = sqlite3.connect(self._path, timeout=5, isolation_level=None, check_same_thread=False)
         try:
             connection.execute("PRAGMA foreign_keys = ON")
@@ -214,7 +214,7 @@ class Sqlite(Dialect):
 
     def cause(self, problem: Any) -> str:
         if str(problem) == "database is locked":
-            advice = "With PRAGMA journal_mode = WAL only writers do that"
+            advice = "With PRAGMA journal_mode = WAL, readers no longer block the job"
             return f"another program keeps the file {self._path} locked. {advice}"
         return super().cause(problem)
 

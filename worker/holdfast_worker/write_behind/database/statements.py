@@ -35,7 +35,7 @@ _KEPT: Final = Refusal(
 _OVERTAKEN: Final = Refusal("another transaction has just added or deleted the row", may_be_order=True)
 _MISSING: Final = Refusal("the key has no row, and the job only updates rows", may_be_order=True)
 _RESTARTED: Final = Refusal(
-    "the increments began without the number that the row has, as after an eviction: put the right sum"
+    "the increments started from a number that the row does not have: put the right sum"
 )
 
 

@@ -137,7 +137,7 @@ def _text(value: Any, column: Column, job: Mapping) -> str:
 def _padded(value: Any, column: Column, job: Mapping) -> str:
     """Drivers load it filled with blanks, and so it may come back."""
     if (text := _text(value, column, job)).endswith(" ") and column.size not in (None, len(text)):
-        raise Misfit("would lose the blanks at its end")
+        raise Misfit("would lose its trailing spaces")
     return text
 
 
@@ -176,7 +176,7 @@ def _exact(value: Any) -> Decimal:
     """JSON often has long numbers and money as strings."""
     if type(value) in (int, Decimal) or (type(value) is str and _NUMBER.fullmatch(value)):
         return Decimal(value)
-    raise Misfit("is no number as JSON writes it")
+    raise Misfit("is not a JSON number")
 
 
 def _decimals(number: Decimal) -> int:
@@ -244,7 +244,7 @@ def _time(value: Any, column: Column, _: Mapping) -> str:
     if _MISREAD_TIME.match(value):
         raise Misfit("has no time like 12:00:00")
     if column.kind.endswith("tz") and moment.tzinfo is None:
-        raise Misfit("names no time zone")
+        raise Misfit("has no time zone")
     if not column.kind.endswith("tz") and moment.utcoffset():
         raise Misfit("would lose its time zone")
     fraction = _FRACTION.search(value)
@@ -260,7 +260,7 @@ def _time(value: Any, column: Column, _: Mapping) -> str:
 def _array(value: Any, column: Column, job: Mapping) -> str:
     """PostgreSQL's literal."""
     if type(value) is not list:
-        raise Misfit("is no array")
+        raise Misfit("is not an array")
 
     def literal(item: Any) -> str:
         if item is None:
@@ -290,12 +290,12 @@ def _interval(value: Any, column: Column, job: Mapping) -> str:
 def _range(value: Any, column: Column, job: Mapping) -> str:
     """Also several of them."""
     if type(value) is not str:  # the text of a JSON array would include its upper bound
-        raise Misfit("is no string like [1,5)")
+        raise Misfit("is not a string like [1,5)")
     text = _text(value, column, job)
     at = 0
     while start := _OPENING.search(text, at):
         if not (found := _RANGE.match(text, start.start())):
-            raise Misfit("is no range like [1,5)")
+            raise Misfit("is not a range like [1,5)")
         for bound in found.groups():
             _check_part(bound, column.parts[0]._replace(may_round=column.may_round), job)
         at = found.end()
@@ -305,7 +305,7 @@ def _range(value: Any, column: Column, job: Mapping) -> str:
 def _composite(value: Any, column: Column, job: Mapping) -> str:
     text = _text(value, column, job)
     if not re.fullmatch(rf"\((?:{_FIELD.pattern}){{{len(column.parts) or 1}}}", text.strip(), re.DOTALL):
-        raise Misfit(f"is no string like ({','.join(part.name for part in column.parts)})")
+        raise Misfit(f"is not a string like ({','.join(part.name for part in column.parts)})")
     for field, part in zip(_FIELD.findall(text.strip(), 1), column.parts, strict=False):
         _check_part(field, part._replace(may_round=column.may_round), job)
     return text
@@ -365,7 +365,7 @@ def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
     _time(value, column._replace(kind="timestamptz" if moment.tzinfo else "timestamp"), job)
     if moment.tzinfo is None:
         if column.zone:
-            raise Misfit("names no time zone, though Django has USE_TZ")
+            raise Misfit("has no time zone, though Django has USE_TZ")
         return str(moment)
     if column.zone == "":
         raise Misfit("would lose its time zone: Django has no USE_TZ, or databases in several zones")

@@ -184,7 +184,7 @@ class Rows:
             elif type(value) is list and name.isdecimal():
                 value = value[int(name)] if int(name) < len(value) else None
             elif value is not None and value is not MISSING:
-                raise Misfit(f"the field {'.'.join(path[:depth])} is {shown(value)}, and no JSON object")
+                raise Misfit(f"the field {'.'.join(path[:depth])} is {shown(value)}, not a JSON object")
         return value
 
     def _check_spelling(
@@ -233,7 +233,7 @@ class Rows:
         try:
             found = document.Document(name, value, 1 << 62, 0)
         except HoldfastError:
-            raise Misfit("the value is no device document") from None
+            raise Misfit("the value is not a device document") from None
         texts = {section: getattr(found.record, section).json or "{}" for section in SECTIONS}
         if ("delta",) in self._fields:
             texts["delta"] = patches.dumps(found.delta())
@@ -258,7 +258,9 @@ def _key_cell(name: bytes, column: Column) -> str | bytes:
             _check_key(text, column)
     except (Misfit, ValueError) as why:
         given = shown(name.decode(errors="replace"))
-        raise _misfit(column, f"the key {given} {why if isinstance(why, Misfit) else 'is no UUID'}") from None
+        raise _misfit(
+            column, f"the key {given} {why if isinstance(why, Misfit) else 'is not a UUID'}"
+        ) from None
     return text
 
 
@@ -283,7 +285,7 @@ def _parsed(data: bytes) -> Any:
     try:
         return json_value(data)
     except ValueError as why:
-        raise Misfit(_other_format(data) or f"is no JSON ({why})") from None
+        raise Misfit(_other_format(data) or f"is not JSON ({why})") from None
 
 
 def _other_format(data: bytes) -> str:
@@ -296,7 +298,7 @@ def _object(value: bytes) -> dict[str, Any]:
     except Misfit as why:
         raise Misfit(f"the value {why}") from None
     if type(root) is not dict:
-        raise Misfit(f"the value {shown(root)} is no JSON object")
+        raise Misfit(f"the value {shown(root)} is not a JSON object")
     return root
 
 
