@@ -90,6 +90,8 @@ class Player:
         if not any("soft-deletes" in table.traits for table in program.tables):  # or no step is run
             self._judge = Judge(program, await asyncio.to_thread(self._database.rehearse, program), result)
         for table in program.jobs:
+            if result.refused_jobs and table.parent not in (None, table):
+                continue  # its risks assume that its parents have jobs
             self._jobs[table] = HeldJob(self._client, self._database.url, tasks)
             judge_job(table, await self._jobs[table].create(self._prefix(table), mapping_of(table)), result)
             if table.form in ("cached", "whole"):
