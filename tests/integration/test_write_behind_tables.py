@@ -122,14 +122,14 @@ def test_bad_rows_are_left_out_with_their_reasons(database):
     bad = {
         "3": ({"n": 1000}, "constraint"),
         "50": ({}, "null"),
-        "51": ("{", "is no json"),
-        "52": ('{"n": NaN}', "is no json"),
-        "53": ("[1]", "no json object"),
+        "51": ("{", "is not json"),
+        "52": ('{"n": NaN}', "is not json"),
+        "53": ("[1]", "not a json object"),
         "54": ({"n": 1, "s": "a\0b"}, "nul"),
-        "55": (b'{"n": 1, "s": "\xff"}', "is no json"),
-        "56": ('{"n": 1, "s": "\\ud800"}', "is no json"),
+        "55": (b'{"n": 1, "s": "\xff"}', "is not json"),
+        "56": ('{"n": 1, "s": "\\ud800"}', "is not json"),
         "57": ('{"n": 1e999999999}', "out of range"),
-        "58": ('{"s": ' + "[" * 100_000, "is no json"),
+        "58": ('{"s": ' + "[" * 100_000, "is not json"),
         "59": (b"\xffD\x01", "--devices"),
         "60": (b"\0holdfast:tagged:1", "cached"),
         "x": ({"n": 1}, 'the key "x"'),
@@ -343,7 +343,7 @@ def test_a_value_that_breaks_its_reader_is_refused(database):
     forged = b"\xffD\x01" + DeviceRecord(created_ms=1 << 63).SerializeToString()
     reasons = database.store(worker, {"forged": forged, "text": "{}"})
     assert "cannot be read" in reasons["forged"]
-    assert "no device document" in reasons["text"]
+    assert "not a device document" in reasons["text"]
 
 
 @postgresql
@@ -611,7 +611,11 @@ def test_a_reason_shows_no_column_that_the_job_does_not_write(database):
         ("other (key text)", {}, "has no table t: create it, or use --create-table"),
         ("t (key text)", {"table": "Holdfast_Positions"}, "is where jobs keep their positions"),
         ("t (key text, value text)", {}, "has no primary key"),
-        ("t (key text PRIMARY KEY, value text, a int NOT NULL, b int NOT NULL)", {}, "column a .* for b"),
+        (
+            "t (key text PRIMARY KEY, value text, a int NOT NULL, b int NOT NULL)",
+            {},
+            "column a .* applies to b",
+        ),
         ("t (key text, value text)", {"key": column_of("key")}, "column key of table t has no unique index"),
         ("t (key text PRIMARY KEY, n int)", {}, "has no column value: .* It has: key, n"),
         ("t (key text PRIMARY KEY, n int)", {"columns": ["m"]}, "has no column m; it has: key, n"),
@@ -635,7 +639,7 @@ def test_a_table_that_cannot_work_is_named_at_once(database, definition, more, m
         ("secret", "must have a form such as"),
         ("postgresql://u:x@secret@h/d", "%40"),
         ("sqlite://", "in memory"),
-        ("sqlite:///{}/missing.db", "finds no database at"),
+        ("sqlite:///{}/missing.db", "cannot find a database at"),
         ("postgresql://u:secret@/d?host={}", "cannot connect to the database: .*No such file"),
     ],
 )
