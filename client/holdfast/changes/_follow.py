@@ -72,6 +72,10 @@ class Follower:
 
     async def run(self) -> int:
         """Returns `Round.all_complete_ms`. Raises the first exception of any range."""
+        # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task, here the caller's.
+        return await asyncio.create_task(self._run())
+
+    async def _run(self) -> int:
         try:
             async with self._renewing:
                 if self.reader:
