@@ -141,6 +141,68 @@ async def test_a_loop_does_not_pass_while_the_bridge_is_down(world):
     assert await bridge.verdict() == "bad"
 
 
+@in_world
+async def test_a_loop_does_not_pass_because_the_bridge_has_dropped_some_of_its_events(world):
+    """As after a failover or an outage of the cluster, when more events wait than one write takes."""
+    bridge = await begun(world, connected_s=HOUR_S)
+    await bridge.obey()
+    for line in [CLOSED, CAME] * 2 * DEADLINE_S:
+        await asyncio.sleep(0.5)
+        bridge.fetches.read_log(line.encode())
+
+    await bridge.log(CLOSED, CAME)
+
+    assert await bridge.verdict() == "bad"
+
+
+@in_world
+async def test_a_device_that_has_long_recovered_stays_good_with_a_new_bridge(world):
+    bridge = await begun(world, connected_s=HOUR_S)
+    await bridge.obey()
+    await bridge.log(CLOSED, CAME, CLOSED, CAME)
+    assert await bridge.verdict(after_s=24 * HOUR_S) == "good"
+
+    await bridge.start()
+    before = await bridge.verdict()
+    await bridge.log(CLOSED)
+
+    assert (before, await bridge.verdict()) == ("good", "good")
+
+
+@pytest.mark.parametrize(
+    ("lines", "after_s", "verdict"),
+    [([CLOSED], HOUR_S, "unknown"), ([CLOSED, CAME], 0, "unknown"), ([CLOSED, CAME], HOUR_S, "good")],
+    ids=["is gone", "has just restarted", "has recovered"],
+)
+@in_world
+async def test_a_second_rollout_does_not_trust_the_report_before_a_crash(world, lines, after_s, verdict):
+    bridge = await begun(world, connected_s=HOUR_S)
+    await bridge.obey()
+    await bridge.log(*lines)
+    await ended(world, "it", "abort")
+    await asyncio.sleep(after_s)
+
+    await world.start("again", {"mode": "b"}, **ALL)
+    found = await world.work("again")
+
+    assert (found.verdicts[verdict], found.state == "done") == (1, verdict == "good")
+
+
+@in_world
+async def test_a_device_that_wakes_late_is_heard_again(world):
+    """Its contacts after the soak time must be stored, however long ago the change was first sent."""
+    bridge = await begun(world, heard_again=True)
+    await bridge.send()
+    await bridge.log(TIMEOUT)
+    await bridge.log(CAME, after_s=HOUR_S)
+    await bridge.obey()
+    await asyncio.sleep(SOAK_S + 1)
+
+    await world.sync("d")
+
+    assert await bridge.verdict(after_s=HOUR_S) == "good"
+
+
 @pytest.mark.parametrize(("lines", "after_s"), [([GOODBYE], 1), ([CLOSED], 2 * SOAK_S), ([], 0)])
 @in_world
 async def test_silence_after_a_report_stays_good(world, lines, after_s):

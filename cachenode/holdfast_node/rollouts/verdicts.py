@@ -98,7 +98,7 @@ class Judge:
         soaked_ms = signs.soak_start(self._confirmations, self._mark) + soak_ms
         if self._mark.trial.away or self._now_ms < soaked_ms:
             return self._soaking()
-        if signs.is_unwatched(self._mark, self._run):
+        if signs.is_unwatched(self._mark, self._run, self._now_ms):
             detail = "it has restarted repeatedly, and the bridge cannot tell whether that has ended"
             return self._in_doubt(self._mark.trial.calm_ms, detail)
         if not self._plan.heard_again or self._mark.withdrawn or self._record.heard_ms > soaked_ms:

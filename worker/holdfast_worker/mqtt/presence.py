@@ -43,6 +43,7 @@ LOGS_MAX: Final = 10
 """Of rejected devices without a document, in each RENEW_S."""
 
 log = logging.getLogger(__name__)
+_Events = tuple[tuple[float, pb.DeviceConnectionEvent], ...]
 
 
 @dataclass(slots=True)
@@ -66,7 +67,23 @@ class _Device:
     is_queued: bool = False
     rested_at: float = 0.0
     shadows: tuple[str, ...] = ()
-    events: tuple[tuple[float, pb.DeviceConnectionEvent], ...] = ()
+    events: _Events = ()
+
+
+def _shortened(events: _Events) -> _Events:
+    """Keeps the first events, which show what was unusual, and the last ones.
+
+    The last ones then reach back to the gap, so that a node does not take the gap for a calm soak time.
+    """
+    while len(events) > EVENTS_MAX:
+        gap_at, later = events[2][0] - events[2][1].unnoticed_ms / 1000, []
+        for at, event in events[4:]:
+            unnoticed_ms = max(event.unnoticed_ms, int(1000 * (at - gap_at)))
+            later.append(
+                (at, pb.DeviceConnectionEvent(kind=event.kind, brief=event.brief, unnoticed_ms=unnoticed_ms))
+            )
+        events = (*events[:2], *later)
+    return events
 
 
 class Presence:
@@ -94,10 +111,8 @@ class Presence:
                 self.note_event(name, event, now)
 
     def note_event(self, name: str, event: pb.DeviceConnectionEvent, at: float) -> None:
-        """Of too many, it keeps the first ones, which show what was unusual, and the last ones."""
         if (device := self._find(name)) is not None:
-            events = (*device.events, (at, event))
-            device.events = events if len(events) <= EVENTS_MAX else events[:2] + events[4:]
+            device.events = _shortened((*device.events, (at, event)))
             self._eventful[name] = None
 
     def note_request(self, device: str, rejection: str) -> None:
@@ -204,7 +219,7 @@ class Presence:
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
                 if problem.reason not in (Reason.READ_ONLY, Reason.INVALID):  # a mirror, or too low a level
-                    device.events = events[: EVENTS_MAX - len(device.events)] + device.events
+                    device.events = _shortened(events + device.events)
                     self._eventful[name] = None
                 self._enqueue(name, device)
                 return False

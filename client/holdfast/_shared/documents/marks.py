@@ -311,7 +311,9 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
     for mark in record.marks[:]:
-        if mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
+        since_ms = max(mark.fetched_ms, mark.trial.received_ms, mark.trial.calm_ms)
+        is_listening = mark.listen_ms and age_ms < since_ms + mark.listen_ms
+        if mark.HasField("fetched_ms") and (not mark.answered or is_listening):
             mark.answered = must_write = True
     return (is_sync and note_fetch(document)) or must_write
 

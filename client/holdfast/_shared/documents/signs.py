@@ -14,21 +14,36 @@ from typing import Final
 from holdfast._shared.documents import marks
 from holdfast._shared.documents.confirmation import Confirmations
 from holdfast._shared.documents.marks import Mark
+from holdfast._shared.documents.patches import Path
 from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 
 BRIEF_MS: Final = 300_000
 """A device that keeps its connection for less may be one that sleeps."""
 LOOP_SIGNS: Final = 2
+UNWATCHED_MS: Final = 3_600_000
+"""So long after its soak time, a device that has restarted repeatedly is doubted if the bridge changes."""
 
 
 def soak_start(confirmations: Confirmations, mark: Mark) -> int:
     return max(marks.sent_ms(mark), confirmations.reported_ms(marks.sent_paths(mark)), mark.trial.calm_ms)
 
 
-def is_unwatched(mark: Mark, run: int) -> bool:
+def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
     """Whether the device may be in a loop of restarts, and the bridge that has seen them is gone."""
-    return mark.trial.signs >= LOOP_SIGNS and mark.trial.run != run
+    trial = mark.trial
+    is_recent = age_ms < trial.calm_ms + trial.soak_ms + UNWATCHED_MS
+    return trial.signs >= LOOP_SIGNS and trial.run != run and is_recent
+
+
+def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
+    """The fields after which the device has crashed or restarted, unless it has stayed up since."""
+    found, age_ms = [], now_ms - record.created_ms
+    for mark in record.marks[:]:
+        trial = mark.trial
+        if trial.grave and (trial.away or age_ms < soak_start(Confirmations(record), mark) + trial.soak_ms):
+            found += marks.sent_paths(mark)
+    return found
 
 
 def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
@@ -45,7 +60,7 @@ def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> boo
 
 def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: int) -> None:
     trial, confirmations, noted = mark.trial, Confirmations(record), record.connection
-    if is_unwatched(mark, run):
+    if is_unwatched(mark, run, at_ms):
         trial.calm_ms = max(trial.calm_ms, at_ms)
     is_confirmed = not confirmations.unconfirmed(mark)
     has_soaked = at_ms - event.unnoticed_ms >= soak_start(confirmations, mark) + trial.soak_ms
