@@ -128,7 +128,7 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
 
         refusal = cluster.run("rollout undo bad -n fleet", 1)["error"]
         assert "1 device may still run" in refusal
-        assert "MQTT tells devices of no deletion" in refusal
+        assert "MQTT devices are not told about deletions" in refusal
         assert having(client, "bad", "kept") == NAMES[1:2]
         client.devices.update(NAMES[1], reported={"level": 1})
         kept = cluster.run("rollout undo bad -n fleet")["kept"]

@@ -29,7 +29,8 @@ async def forecast(store: Store, fleet: Fleet, rivals: list[Change]) -> tuple[Co
         if plan.standing and rival.plan.standing and _contains_or_is_within(plan, rival.plan):
             advice = f"to replace it, run `holdfast rollout abort {rival.name}` first"
             raise invalid(
-                "overlap", f"standing rollout {rival.name} sets a same field for this group: {advice}"
+                "overlap",
+                f"standing rollout {rival.name} already sets one of these fields for this group: {advice}",
             )
     try:
         async for place, document in documents(store, plan):

@@ -1,4 +1,4 @@
-"""The methods of holdfast.v1.Rollouts. Rights and the settings of the namespace are the caller's job."""
+"""The methods of holdfast.v1.Rollouts. The caller checks permissions and the namespace's settings."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _Change = pb.RolloutsChangeRequest
 def check_name(name: str) -> None:
     if not NAMESPACE.match(name):
         allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
-        raise invalid("name", f"{name[:200]!r} is not a valid name of a rollout: use {allowed}")
+        raise invalid("name", f"{name[:200]!r} is not a valid rollout name: use {allowed}")
 
 
 class Methods:
@@ -86,7 +86,9 @@ class Methods:
                 return response
             await self._prepare()
             if record.job.home != self._home():
-                message = f"namespace {request.namespace} was replaced meanwhile, so nothing has started"
+                message = (
+                    f"namespace {request.namespace} was replaced during the call, so nothing has started"
+                )
                 raise error(Reason.CONDITION_FAILED, message, field="home")
             if await records.create(record, guard):
                 return response
@@ -96,7 +98,7 @@ class Methods:
         found = await self._records.find(request.name)
         path = f"{request.namespace}/{request.name}"
         if found is None:
-            raise invalid("name", f"job {path} already exists, and is no rollout: choose another name")
+            raise invalid("name", f"job {path} already exists, and is not a rollout: choose another name")
         if found.plan == request.plan and not request.dry_run:
             has_id = found.job.settings.get("request_id") == request.request_id
             if has_id and (request.request_id or found.is_active):
@@ -191,7 +193,7 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
     if action == _Change.ACTION_ABORT and record.goal != Goal.UNDO:
         return Goal.ABORT, False
     if not record.is_active:
-        raise invalid("name", f"rollout {record.job.name} is {record.state}: to go on, start a new one")
+        raise invalid("name", f"rollout {record.job.name} is {record.state}: to continue, start a new one")
     return Goal.RUN, action == _Change.ACTION_PAUSE
 
 
@@ -199,7 +201,7 @@ def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
     if unknown := set(request.outcomes) - {*VERDICTS, *Outcome}:
         raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(VERDICTS)}")
     if request.limit > PAGE_DEVICES:
-        raise invalid("limit", f"may be {PAGE_DEVICES}, is {request.limit}")
+        raise invalid("limit", f"must be at most {PAGE_DEVICES}, not {request.limit}")
     if len(request.page) > 2 * KEY_BYTES_MAX:
         raise invalid("page", "must be `next` of an earlier page")
     request.limit = request.limit or PAGE_DEVICES

@@ -39,7 +39,7 @@ def complete(plan: pb.RolloutPlan) -> None:
     _check_values(plan)
     chosen = plan.selection
     if plan.standing and (plan.devices or chosen.where or chosen.differs or chosen.silent_ms):
-        why = "a device could report its way into the group, and get its settings"
+        why = "a device could join the group by what it reports, and receive the group's settings"
         raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
 
 

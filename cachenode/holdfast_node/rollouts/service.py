@@ -64,7 +64,7 @@ class RolloutsService:
         if method != "list":
             check_name(request.name)
         if context.feature_level < ROLLOUTS_LEVEL:
-            raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+            raise messages.invalid("method", "needs a finished upgrade: see `holdfast cluster upgrade`")
         if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
             call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)
@@ -94,7 +94,7 @@ class RolloutsService:
         if not is_primary:
             raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
         if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
-            raise messages.invalid("namespace", f"{namespace} cannot have devices: name that of the fleet")
+            raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
 
     async def _prepare(self, records: Records, call: Call) -> None:
         """Creates the namespace of jobs, waits until this node knows it, and makes room in it."""

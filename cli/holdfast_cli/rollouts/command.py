@@ -29,11 +29,11 @@ EXAMPLES = """
 # How many devices would it change?
 $ holdfast rollout start dim brightness=60 --label site=oslo --dry-run -n fleet
 
-# First 1 % of them. It aborts by itself if they do not report the value
+# Start with a canary of 1 %. The rollout aborts if too many devices are bad
 $ holdfast rollout start dim brightness=60 --label site=oslo -n fleet
 $ holdfast rollout status dim -n fleet
 
-# Give each device its earlier value
+# Roll back: restore the earlier value of each device
 $ holdfast rollout undo dim -n fleet
 """
 _EXAMPLES = {
@@ -41,18 +41,18 @@ _EXAMPLES = {
         # 20 devices first, and each must keep the value for 10 minutes
         $ holdfast rollout start mtu net/mtu=1400 --all --canary 20 --soak 10m -n fleet
 
-        # Again, for the bad ones
+        # Try another value on the devices that were bad
         $ holdfast rollout status mtu --devices bad -o json -n fleet > bad.json
         $ holdfast rollout start mtu-2 net/mtu=1300 --devices-from bad.json -n fleet
 
-        # The default of a site, also for devices that come later
+        # Set a default for a site, including devices that join it later
         $ holdfast rollout start oslo tz=Europe/Oslo --label site=oslo --standing -n fleet
     """,
     "status": "# Which devices are bad, and why\n$ holdfast rollout status dim --devices bad -n fleet",
-    "pause": "# Over the weekend\n$ holdfast rollout pause dim -n fleet",
-    "resume": "# After a pause\n$ holdfast rollout resume dim -n fleet",
-    "abort": "# No further device gets it\n$ holdfast rollout abort dim -n fleet",
-    "undo": "# Back to the earlier values\n$ holdfast rollout undo dim -n fleet",
+    "pause": "# Hold the rollout over the weekend\n$ holdfast rollout pause dim -n fleet",
+    "resume": "# Continue a paused rollout\n$ holdfast rollout resume dim -n fleet",
+    "abort": "# Keep the change from reaching any more devices\n$ holdfast rollout abort dim -n fleet",
+    "undo": "# Restore the earlier values\n$ holdfast rollout undo dim -n fleet",
 }
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 
@@ -61,7 +61,8 @@ def register(root: click.Group) -> None:
     """Registers the commands."""
     text = """Changes the settings of many devices in stages.
 
-    A rollout is a job, so a worker must run. `holdfast job delete` removes one, and leaves its values.
+    A rollout is a job, so it needs a running worker. `holdfast job delete` removes a rollout and leaves its
+    values in place.
     """
     group = noun(root, "rollout", text, EXAMPLES)
     for function in (start, status, pause, resume, abort, undo):
@@ -75,34 +76,48 @@ def _in_namespace(function: Any) -> Any:
 _wait = click.option(
     "--wait",
     is_flag=True,
-    help="Return when it has ended. Exit code 1: it was aborted, or devices keep a deleted value.",
+    help="Wait until the rollout ends. Exits with 1 if it was aborted or undone, or if devices still report a"
+    " deleted value.",
 )
 
 
 @click.argument("name")
 @click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)
-@click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")
-@click.option("--literal", is_flag=True, help="Take names as they are, even net.mtu or desired.")
+@click.option("--file", type=_FILE, help="Read a JSON merge patch from this file (- for stdin).")
+@click.option("--literal", is_flag=True, help="Accept names that look like mistakes, such as net.mtu.")
 @click.option("--unset", metavar="PATH", multiple=True, help="Delete this setting. May be repeated.")
 @click.option("--all", "is_for_all", is_flag=True, help="Select all devices of the namespace.")
 @selection_options
 @click.option("--device", "devices", metavar="NAME", multiple=True, help="Only this device. May be repeated.")
-@click.option("--devices-from", type=_FILE, help="Only those in this list, CSV or JSON; -: stdin.")
-@click.option("--canary", metavar="SHARE|COUNT", help="The first stage, such as 2% or 20. Default: 1%.")
-@click.option("--growth", type=float, help="The factor from one stage to the next. Default: 5.")
+@click.option("--devices-from", type=_FILE, help="Only devices in this text, CSV or JSON file (- for stdin).")
+@click.option(
+    "--canary", metavar="SHARE|COUNT", help="Size of the first stage, such as 2% or 20. Default: 1%."
+)
+@click.option("--growth", type=float, help="The factor by which each stage grows. Default: 5.")
 @click.option("--rate", type=float, help="Devices written per second. Default: 1000.")
-@click.option("--soak", type=SECONDS, help="How long a device must stay well with the values. Default: 1m.")
+@click.option(
+    "--soak",
+    type=SECONDS,
+    help="How long a device must stay up after reporting the values to be good. Default: 1m.",
+)
 @click.option(
     "--deadline",
     type=SECONDS,
-    help="A device is bad if it does not report them so long after receiving them. Default: 5m.",
+    help="How long a device has to report the values, or to recover from a crash, before it is bad."
+    " Default: 5m.",
 )
-@click.option("--max-failures", metavar="SHARE", help="Abort if more devices are bad. Default: 10%.")
-@click.option("--heard-again", is_flag=True, help="A device must also be heard after the soak time.")
+@click.option(
+    "--max-failures",
+    metavar="SHARE",
+    help="Abort if more than this share of the devices are bad. Default: 10%.",
+)
+@click.option(
+    "--heard-again", is_flag=True, help="Also require a sync or report from each device after the soak time."
+)
 @click.option(
     "--standing",
     is_flag=True,
-    help="Make the values the defaults of the selected group, also for devices that come later.",
+    help="Make the values the defaults of the selected group, including devices that join it later.",
 )
 @_wait
 @dry_run_option
@@ -114,8 +129,9 @@ def start(
 ) -> None:  # fmt: skip
     """Starts a rollout: first a canary, then growing stages.
 
-    It aborts by itself if too many devices do not report the change, or do not stay well. It is refused if it
-    matches no device, violates the schema for one, or sets a field of another running rollout.
+    The rollout aborts automatically if too many devices fail to report the change, or go down after it. It is
+    refused if no device matches, if a device would violate the schema, or if another active rollout sets the
+    same field on one of the devices.
     """
     if "=" in name or name.startswith("{"):
         raise click.UsageError(f"{name!r} looks like a setting: give the rollout a name first")
@@ -128,7 +144,7 @@ def start(
         )
     patch = _patch(words, file, unset, is_literal=literal)
     settings["devices"] = names or None
-    follow = f"if it has started, it goes on. See `holdfast rollout status {name} -n {namespace}`"
+    follow = f"if the rollout has started, it continues. See `holdfast rollout status {name} -n {namespace}`"
     work = managing.start(options, namespace, name, patch, selection, settings, waits=wait)
     run(work, continues="" if settings["dry_run"] else follow)
 
@@ -168,7 +184,7 @@ def _patch(
 @_wait
 @_in_namespace
 def status(options: Options, name: str | None, outcomes: tuple[str, ...], wait: bool, namespace: str) -> None:
-    """Shows a rollout, or lists those of the namespace."""
+    """Shows one rollout, or lists all rollouts of the namespace."""
     if name is None and (outcomes or wait):
         raise click.UsageError("--devices and --wait need the name of a rollout")
     if name is None:
@@ -178,21 +194,21 @@ def status(options: Options, name: str | None, outcomes: tuple[str, ...], wait: 
 
 
 def _change(options: Options, namespace: str, name: str, action: str) -> None:
-    follow = f"the {action} may go on. See `holdfast rollout status {name} -n {namespace}`"
+    follow = f"the {action} may still be in progress. See `holdfast rollout status {name} -n {namespace}`"
     run(managing.change(options, namespace, name, action), continues=follow)
 
 
 @click.argument("name")
 @_in_namespace
 def pause(options: Options, name: str, namespace: str) -> None:
-    """Writes no further devices until `resume`. Those that were written still fetch the change."""
+    """Pauses a rollout until `resume`. Devices that were already written can still fetch the change."""
     _change(options, namespace, name, "pause")
 
 
 @click.argument("name")
 @_in_namespace
 def resume(options: Options, name: str, namespace: str) -> None:
-    """Continues after a pause."""
+    """Continues a paused rollout."""
     _change(options, namespace, name, "resume")
 
 
@@ -201,7 +217,7 @@ def resume(options: Options, name: str, namespace: str) -> None:
 def abort(options: Options, name: str, namespace: str) -> None:
     """Ends a rollout, and takes its change back from the devices that have not fetched it.
 
-    The others keep it until `undo`.
+    Devices that have fetched the change keep it until you run `undo`.
     """
     _change(options, namespace, name, "abort")
 
@@ -209,9 +225,10 @@ def abort(options: Options, name: str, namespace: str) -> None:
 @click.argument("name")
 @_in_namespace
 def undo(options: Options, name: str, namespace: str) -> None:
-    """Ends a rollout, gives each device its earlier values, and judges the devices as the rollout did.
+    """Ends a rollout, restores each device's earlier values, and waits for the devices to confirm them.
 
-    Fields that were set since then stay, and are listed. Exit code 1: some devices may still run the
-    rollout's values, or the schema refuses their earlier ones. They are listed too.
+    Fields that someone has set since the rollout are left alone. The command lists the devices that it has
+    not restored, and exits with 1 if some may still run the rollout's values or the schema refuses their
+    earlier ones.
     """
     _change(options, namespace, name, "undo")

@@ -103,10 +103,10 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
     if left := sum(each.outcome in ("kept", "reverting") for each in kept):
         raise CommandError(
-            f"{count_text(left, 'device')} may still run the values of rollout {name}. One that is offline is"
-            " sent its earlier values when it returns:"
+            f"{count_text(left, 'device')} may still run the values of rollout {name}. An offline device"
+            " gets its earlier values when it returns:"
             f" see `holdfast rollout status {name} --devices bad --devices unknown -n {namespace}`."
-            " MQTT tells devices of no deletion: where a field had no earlier value, set one"
+            " MQTT devices are not told about deletions, so set a value for any field that had none before"
         )
     if found.state == "undone" and (gone := found.counts["deleted"]):
         raise CommandError(
@@ -127,7 +127,9 @@ def _print_some(options: Options, found: Rollout, what: str, devices: Sequence[R
         showing.print_devices(options, devices[:KEPT_ROWS_MAX])
         if len(devices) > KEPT_ROWS_MAX:
             chosen = "--devices bad --devices unknown --devices overridden"
-            note(f"all: `holdfast rollout status {found.name} {chosen} -n {found.namespace}`")
+            note(
+                f"to list them all, run `holdfast rollout status {found.name} {chosen} -n {found.namespace}`"
+            )
 
 
 @contextmanager
@@ -186,5 +188,5 @@ def _check_success(found: Rollout, *, waits: bool) -> None:
     if waits and found.state == "done" and (count := found.counts["kept"]):
         raise CommandError(
             f"rollout {found.name} is done, but {count_text(count, 'device')} still reported a deleted value."
-            " MQTT tells devices of no deletion: roll out the value that they are to run"
+            " MQTT devices are not told about deletions, so roll out the value that they should use"
         )

@@ -27,13 +27,14 @@ type RolloutsChangeRequest_Action int32
 
 const (
 	RolloutsChangeRequest_ACTION_UNSPECIFIED RolloutsChangeRequest_Action = 0
-	// No further devices are written. INVALID once it has ended or is aborting, as is RESUME.
+	// Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting.
 	RolloutsChangeRequest_ACTION_PAUSE  RolloutsChangeRequest_Action = 1
 	RolloutsChangeRequest_ACTION_RESUME RolloutsChangeRequest_Action = 2
-	// Ends it, and takes the change back from the devices that have not fetched it.
+	// Ends the rollout, and takes the change back from the devices that have not fetched it.
 	RolloutsChangeRequest_ACTION_ABORT RolloutsChangeRequest_Action = 3
-	// Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
-	// device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
+	// Ends the rollout, and restores the earlier value of each field that has not been set since. If `desired` had no
+	// value, it gets the value that the device reported before. The state becomes undone when no device's deadline or soak
+	// time is running. Check `verdicts` then, because only the good devices are known to run their earlier values.
 	RolloutsChangeRequest_ACTION_UNDO RolloutsChangeRequest_Action = 4
 )
 
@@ -82,38 +83,40 @@ func (RolloutsChangeRequest_Action) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_rollouts_proto_rawDescGZIP(), []int{9, 0}
 }
 
-// What a rollout does. In answers, the defaults are filled in.
+// What a rollout does. In responses, the defaults are filled in.
 type RolloutPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A JSON merge patch for `desired`, without empty objects.
 	Desired string `protobuf:"bytes,1,opt,name=desired,proto3" json:"desired,omitempty"`
-	// Required, unless `devices` has a name. Empty: all devices.
+	// Required unless `devices` is given. An empty selection means all devices.
 	Selection *DeviceSelection `protobuf:"bytes,2,opt,name=selection,proto3" json:"selection,omitempty"`
-	// Only those of the selection that have these names. The plan has at most 256 KiB as JSON. Not in answers.
+	// Restricts the selection to these names. The whole plan is limited to 256 KiB of JSON. Omitted from responses.
 	Devices []string `protobuf:"bytes,3,rep,name=devices,proto3" json:"devices,omitempty"`
-	// The size of the first stage, at least one device. Absent: 1 %.
+	// The size of the first stage, at least one device. Default: 1 %.
 	//
 	// Types that are valid to be assigned to Canary:
 	//
 	//	*RolloutPlan_CanaryPercent
 	//	*RolloutPlan_CanaryDevices
 	Canary isRolloutPlan_Canary `protobuf_oneof:"canary"`
-	// After each stage, so many times as many devices may have the change, or fewer if less than half have
-	// answered: 1.01 to 1000. Absent: 5.
+	// The factor by which the number of devices grows after each stage, 1.01 to 1000. Default: 5. A stage grows less if
+	// fewer than half of the devices have answered.
 	Growth *float64 `protobuf:"fixed64,6,opt,name=growth,proto3,oneof" json:"growth,omitempty"`
-	// Devices written per second, 0.001 to 1e6. Absent: 1000.
+	// Devices written per second, 0.001 to 1e6. Default: 1000.
 	Rate *float64 `protobuf:"fixed64,7,opt,name=rate,proto3,oneof" json:"rate,omitempty"`
-	// A device is good when it has reported the values for so long, without a lost connection or a restart. At most
-	// 30 days. Absent: 1 minute.
+	// To be good, a device must report the values and then run for this long without losing its connection or restarting.
+	// At most 30 days. Default: 1 minute.
 	SoakMs *uint64 `protobuf:"varint,8,opt,name=soak_ms,json=soakMs,proto3,oneof" json:"soak_ms,omitempty"`
-	// It is bad if it does not report them so long after it has received them. 1 ms to 30 days. Absent: 5 minutes.
+	// How long a device has to report the values after receiving them, or to recover after it first goes down, before it is
+	// bad. 1 ms to 30 days. Default: 5 minutes.
 	DeadlineMs *uint64 `protobuf:"varint,9,opt,name=deadline_ms,json=deadlineMs,proto3,oneof" json:"deadline_ms,omitempty"`
-	// Abort if more than this share of the devices are bad, 0 to 100. Absent: 10.
+	// The rollout aborts if more than this percentage of the devices that have received the change are bad, 0 to 100.
+	// Default: 10.
 	MaxFailuresPercent *float64 `protobuf:"fixed64,10,opt,name=max_failures_percent,json=maxFailuresPercent,proto3,oneof" json:"max_failures_percent,omitempty"`
 	// To be good, a device must also sync or report after the soak time, within the deadline.
 	HeardAgain bool `protobuf:"varint,11,opt,name=heard_again,json=heardAgain,proto3" json:"heard_again,omitempty"`
-	// The values are defaults: also for devices that match later, and not for fields that somebody has set. The
-	// selection may have only `prefix` and `labels`, and `desired` no null.
+	// Makes the values the defaults of a group: devices that match later get them too, and fields that someone has set are
+	// left alone. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
 	Standing      bool `protobuf:"varint,12,opt,name=standing,proto3" json:"standing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -267,24 +270,24 @@ type Rollout struct {
 	Plan      *RolloutPlan           `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
 	// running, paused, standing, done, aborting, aborted, undoing or undone. After a dry run: planned.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// Why it has aborted by itself.
+	// Why the rollout aborted automatically.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Why it makes no progress: no worker runs it, or too few devices answer. Empty: nothing is wrong, or it has ended.
+	// Why the rollout is stuck: no worker runs it, or too few devices answer. Empty if nothing is wrong or it has ended.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// The devices that matched at its start.
+	// How many devices matched at the start.
 	Total uint64 `protobuf:"varint,7,opt,name=total,proto3" json:"total,omitempty"`
 	// The canary is stage 1.
 	Stage uint32 `protobuf:"varint,8,opt,name=stage,proto3" json:"stage,omitempty"`
 	// How many devices may have the change in this stage.
 	Limit uint64 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Devices by outcome, when the worker last looked. See RolloutDevice.
-	// `deleted` counts those whose documents were deleted after they were given the change.
+	// The devices of `verdicts` in more detail, by the outcomes that RolloutDevice lists.
+	// The extra key `deleted` counts the devices whose documents were deleted after they were given the change.
 	Counts map[string]uint64 `protobuf:"bytes,10,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// In ms since 1970.
 	CreatedMs uint64 `protobuf:"varint,11,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	// What must happen before it goes on, for people. Empty: it has ended, or is planned.
+	// Human-readable: what must happen before the rollout continues. Empty if it has ended or is only planned.
 	WaitsFor string `protobuf:"bytes,12,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	// The devices of `counts` as good, bad, unknown, waiting (not written) and overridden. Empty up to release 0.4.0.
+	// How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count.
 	Verdicts      map[string]uint64 `protobuf:"bytes,13,rep,name=verdicts,proto3" json:"verdicts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -414,11 +417,13 @@ func (x *Rollout) GetVerdicts() map[string]uint64 {
 type RolloutDevice struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Device string                 `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
+	// The device's state in more detail than `verdict`:
 	// waiting     it has not been written
 	// pending     it has not received the change, or may only be asleep
-	// trying      it has fetched it, and neither succeeded nor failed yet
-	// succeeded, failed
-	// unchanged   it reported the values before
+	// trying      it has fetched the change, and its deadline or soak time is running
+	// succeeded   it is good with the new values
+	// failed      it is bad with the new values
+	// unchanged   it already reported the values before the rollout
 	// overridden  its fields were set by hand, or by another rollout
 	// refused     the schema, a limit or a running rollout does not allow the write
 	// reverting   the change is taken back, and its deadline or soak time is running
@@ -426,9 +431,9 @@ type RolloutDevice struct {
 	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// left        it no longer matches a standing rollout, which is about to take its values back
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// For people: why it is not good.
+	// Human-readable: why the device is not good.
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	// As in Rollout.verdicts.
+	// good, bad, unknown, waiting or overridden.
 	Verdict       string `protobuf:"bytes,4,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -495,12 +500,13 @@ func (x *RolloutDevice) GetVerdict() string {
 type RolloutsStartRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// With the syntax of a namespace's name.
+	// Follows the same rules as a namespace name.
 	Name string       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Plan *RolloutPlan `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
 	// Check and count, but store nothing.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Random, at most 64 bytes. A repeat with the same id and plan finds its rollout. Empty: only until that has ended.
+	// An idempotency key: random, and at most 64 bytes. A retry with the same id and plan returns the rollout that the first
+	// attempt started. Without an id, that works only until the rollout has ended.
 	RequestId     string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -714,9 +720,9 @@ func (x *RolloutsGetResponse) GetRollout() *Rollout {
 type RolloutsListRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Instead: those of all namespaces on which the caller has ADMIN, which may be none.
+	// Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
-	// At most so many: the newest of those that have not ended, then the newest of the others. 0: all.
+	// The most rollouts to return, or 0 for all. Those that have not ended are chosen first, and newer before older ones.
 	Limit         uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -775,7 +781,7 @@ func (x *RolloutsListRequest) GetLimit() uint32 {
 
 type RolloutsListResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Oldest first, and without `plan.desired` if that has more than 1 KiB.
+	// Oldest first. `plan.desired` is omitted if it is larger than 1 KiB.
 	Rollouts      []*Rollout `protobuf:"bytes,1,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -823,8 +829,8 @@ type RolloutsChangeRequest struct {
 	Namespace string                       `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Action    RolloutsChangeRequest_Action `protobuf:"varint,3,opt,name=action,proto3,enum=holdfast.v1.RolloutsChangeRequest_Action" json:"action,omitempty"`
-	// Only if the rollout has this `created_ms`, and so is not a later one of its name. Otherwise CONDITION_FAILED.
-	// Nodes of 0.3.0 do not check it.
+	// Guards against changing a newer rollout with the same name: the call returns CONDITION_FAILED unless the rollout has
+	// this `created_ms`.
 	IfCreatedMs   *uint64 `protobuf:"varint,4,opt,name=if_created_ms,json=ifCreatedMs,proto3,oneof" json:"if_created_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -936,14 +942,14 @@ type RolloutsSurveyRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// List the devices with these outcomes or verdicts. Empty: only count. Nodes up to 0.4.0 know only outcomes.
+	// List the devices with these verdicts or outcomes. If empty, the devices are only counted.
 	Outcomes []string `protobuf:"bytes,3,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
-	// Of the listed devices of a page, 1..1000. 0: 1000.
+	// The most devices to list in one page, up to 1000. 0 means 1000.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// `next` of the page before.
+	// The `next` of the previous page.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
-	// For workers: only the waiting devices up to this rank. Those that were heard last have the lowest, and those that
-	// report the values already have 65536. Absent: all devices.
+	// For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
+	// devices that already report the values have 65536. Default: all devices.
 	RankMax       *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1021,19 +1027,19 @@ func (x *RolloutsSurveyRequest) GetRankMax() uint32 {
 	return 0
 }
 
-// A page also ends at 2000 examined keys or after a second, so it may be empty.
+// A page also ends after 2000 examined keys or one second, so an empty page need not be the last.
 type RolloutsSurveyResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Devices []*RolloutDevice       `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
-	// All devices of the page, by outcome.
+	// All devices that this page examined, by outcome.
 	Counts map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Empty: this is the last page. Later pages have higher bytes.
+	// Empty on the last page. The values ascend in byte order.
 	Next []byte `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	// The cluster's time, in ms since 1970.
 	NowMs uint64 `protobuf:"varint,4,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// For workers: the highest step that has written one of these devices. 0: none has.
+	// For workers: the highest step that has written one of these devices, or 0 if none has.
 	Step uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
-	// For workers: how many of those that are `kept` are bad. The others are unknown.
+	// For workers: how many of the `kept` devices are bad. The others are unknown.
 	KeptBad       uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1115,9 +1121,9 @@ type RolloutsStepRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Of the job.
+	// The job's id.
 	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
-	// CONDITION_FAILED unless the job's state has this step, and its definition still allows it.
+	// The call returns CONDITION_FAILED unless the job's state has this step and its definition still allows the step.
 	Step          uint64 `protobuf:"varint,4,opt,name=step,proto3" json:"step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1183,9 +1189,9 @@ func (x *RolloutsStepRequest) GetStep() uint64 {
 
 type RolloutsStepResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The devices of the step that it has given the change, in this attempt or an earlier one, or that are deleted.
+	// How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too.
 	Given uint32 `protobuf:"varint,1,opt,name=given,proto3" json:"given,omitempty"`
-	// All of them by their outcome afterwards.
+	// The step's devices by their outcome after the step.
 	Counts        map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

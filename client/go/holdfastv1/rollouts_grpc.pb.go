@@ -33,28 +33,30 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-// (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+// A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+// permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+// INVALID.
 //
-// A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-// CONDITION_FAILED with the field "home".
+// A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+// the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
 type RolloutsClient interface {
-	// Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-	// INVALID, and nothing is stored, if `field` is:
+	// Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+	// If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
 	//
 	//	"selection"    no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
 	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices
-	//	"name"         a job has this name
+	//	"name"         a job already has this name
 	Start(ctx context.Context, in *RolloutsStartRequest, opts ...grpc.CallOption) (*RolloutsStartResponse, error)
-	// The state and progress of one rollout.
+	// Returns the state and progress of one rollout.
 	Get(ctx context.Context, in *RolloutsGetRequest, opts ...grpc.CallOption) (*RolloutsGetResponse, error)
-	// Lists the rollouts of one namespace, or of all.
+	// Lists the rollouts of one namespace, or of all namespaces.
 	List(ctx context.Context, in *RolloutsListRequest, opts ...grpc.CallOption) (*RolloutsListResponse, error)
-	// Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished.
+	// Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+	// the worker has finished.
 	Change(ctx context.Context, in *RolloutsChangeRequest, opts ...grpc.CallOption) (*RolloutsChangeResponse, error)
-	// The present outcomes of a rollout's devices.
+	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(ctx context.Context, in *RolloutsSurveyRequest, opts ...grpc.CallOption) (*RolloutsSurveyResponse, error)
 	// For workers: writes the devices of the step that the job has saved.
 	Step(ctx context.Context, in *RolloutsStepRequest, opts ...grpc.CallOption) (*RolloutsStepResponse, error)
@@ -132,28 +134,30 @@ func (c *rolloutsClient) Step(ctx context.Context, in *RolloutsStepRequest, opts
 // All implementations must embed UnimplementedRolloutsServer
 // for forward compatibility.
 //
-// A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-// (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+// A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+// permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+// INVALID.
 //
-// A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-// CONDITION_FAILED with the field "home".
+// A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+// the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
 type RolloutsServer interface {
-	// Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-	// INVALID, and nothing is stored, if `field` is:
+	// Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+	// If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
 	//
 	//	"selection"    no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
 	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices
-	//	"name"         a job has this name
+	//	"name"         a job already has this name
 	Start(context.Context, *RolloutsStartRequest) (*RolloutsStartResponse, error)
-	// The state and progress of one rollout.
+	// Returns the state and progress of one rollout.
 	Get(context.Context, *RolloutsGetRequest) (*RolloutsGetResponse, error)
-	// Lists the rollouts of one namespace, or of all.
+	// Lists the rollouts of one namespace, or of all namespaces.
 	List(context.Context, *RolloutsListRequest) (*RolloutsListResponse, error)
-	// Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished.
+	// Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+	// the worker has finished.
 	Change(context.Context, *RolloutsChangeRequest) (*RolloutsChangeResponse, error)
-	// The present outcomes of a rollout's devices.
+	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(context.Context, *RolloutsSurveyRequest) (*RolloutsSurveyResponse, error)
 	// For workers: writes the devices of the step that the job has saved.
 	Step(context.Context, *RolloutsStepRequest) (*RolloutsStepResponse, error)

@@ -36,7 +36,7 @@ Duration = float | timedelta
 
 
 class Rollouts:
-    """Changes the settings of many devices in stages. It needs the right `admin`, and a running worker.
+    """Changes the settings of many devices in stages. It needs the `admin` permission and a running worker.
 
     Errors are those of `Client`. An unknown name raises InvalidError.
     """
@@ -66,7 +66,7 @@ class Rollouts:
         dry_run: bool = False,
         timeout_s: float = START_S,
     ) -> Rollout:
-        """Examines all selected devices, and stores the rollout. Without a selection, it is for all.
+        """Examines all selected devices, and stores the rollout. No selection means all devices.
 
         Raises InvalidError if no device matches, if one would violate the schema, or if another rollout
         overlaps. Durations are seconds.
@@ -83,11 +83,11 @@ class Rollouts:
             canary: the first stage, as a number of devices or a share. Default: "1%".
             growth: the factor from one stage to the next. Default: 5.
             rate: devices written per second. Default: 1000.
-            soak: how long a device must stay well with the values to be good. Default: 60.
-            deadline: it is bad if it does not report them so long after receiving them. Default: 300.
+            soak: how long a device must stay up after reporting the values to be good. Default: 60.
+            deadline: how long a device has to report the values, or to recover from a crash. Default: 300.
             max_failures: abort if a larger share of the devices are bad. Default: "10%".
             heard_again: a device must also sync or report after the soak time.
-            standing: the values are the defaults of the group, also for devices that join it later.
+            standing: the values are the defaults of the group, including devices that join it later.
             dry_run: only check and count.
             timeout_s: for examining all devices, at most 600.
         """
@@ -115,13 +115,13 @@ class Rollouts:
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
     async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Its state and counts."""
+        """Returns the rollout with its state and verdicts."""
         return rollout_of(
             (await self._call(pb.RolloutsGetRequest(name=text(name, "name")), timeout_s)).rollout
         )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Rollout]:
-        """All of the namespace, oldest first."""
+        """Returns all rollouts of the namespace, oldest first."""
         return [rollout_of(each) for each in (await self._call(pb.RolloutsListRequest(), timeout_s)).rollouts]
 
     async def pause(self, name: str, *, timeout_s: float | None = None) -> Rollout:
@@ -133,11 +133,11 @@ class Rollouts:
         return await self._change(name, _Change.ACTION_RESUME, timeout_s)
 
     async def abort(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends it, and takes the change back from devices that have not fetched it. See `wait`."""
+        """Ends the rollout, and withdraws the change from devices that have not fetched it. See `wait`."""
         return await self._change(name, _Change.ACTION_ABORT, timeout_s)
 
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends it, and gives each device its earlier values. See `wait`.
+        """Ends the rollout, and restores each device's earlier values. See `wait`.
 
         Fields that were set since then stay: see `devices(name, "overridden")`. It is undone when no device's
         deadline or soak time is running. Check its `verdicts` then: only the good devices are restored.
@@ -145,7 +145,7 @@ class Rollouts:
         return await self._change(name, _Change.ACTION_UNDO, timeout_s)
 
     async def wait(self, name: str, *, timeout_s: float = 3600) -> Rollout:
-        """Returns it once it is done, aborted, undone or standing. Otherwise raises DeadlineError."""
+        """Returns the rollout once it is done, aborted, undone or standing, or raises DeadlineError."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + real(timeout_s, "timeout_s")
         while True:
@@ -164,7 +164,7 @@ class Rollouts:
     async def devices(
         self, name: str, outcomes: str | Iterable[str] = (), *, timeout_s: float | None = None
     ) -> AsyncIterator[RolloutDevice]:
-        """The devices that now have a verdict such as "bad", or an outcome; else all. It scans the fleet."""
+        """Scans the fleet for the devices with these verdicts (such as "bad") or outcomes. Default: all."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
         asked, state = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)], ""
         if asked != wanted:  # nodes up to 0.4.0 know only outcomes

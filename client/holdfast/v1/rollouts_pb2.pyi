@@ -22,7 +22,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RolloutPlan(_message.Message):
-    """What a rollout does. In answers, the defaults are filled in."""
+    """What a rollout does. In responses, the defaults are filled in."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -43,32 +43,36 @@ class RolloutPlan(_message.Message):
     canary_percent: _builtins.float
     canary_devices: _builtins.int
     growth: _builtins.float
-    """After each stage, so many times as many devices may have the change, or fewer if less than half have
-    answered: 1.01 to 1000. Absent: 5.
+    """The factor by which the number of devices grows after each stage, 1.01 to 1000. Default: 5. A stage grows less if
+    fewer than half of the devices have answered.
     """
     rate: _builtins.float
-    """Devices written per second, 0.001 to 1e6. Absent: 1000."""
+    """Devices written per second, 0.001 to 1e6. Default: 1000."""
     soak_ms: _builtins.int
-    """A device is good when it has reported the values for so long, without a lost connection or a restart. At most
-    30 days. Absent: 1 minute.
+    """To be good, a device must report the values and then run for this long without losing its connection or restarting.
+    At most 30 days. Default: 1 minute.
     """
     deadline_ms: _builtins.int
-    """It is bad if it does not report them so long after it has received them. 1 ms to 30 days. Absent: 5 minutes."""
+    """How long a device has to report the values after receiving them, or to recover after it first goes down, before it is
+    bad. 1 ms to 30 days. Default: 5 minutes.
+    """
     max_failures_percent: _builtins.float
-    """Abort if more than this share of the devices are bad, 0 to 100. Absent: 10."""
+    """The rollout aborts if more than this percentage of the devices that have received the change are bad, 0 to 100.
+    Default: 10.
+    """
     heard_again: _builtins.bool
     """To be good, a device must also sync or report after the soak time, within the deadline."""
     standing: _builtins.bool
-    """The values are defaults: also for devices that match later, and not for fields that somebody has set. The
-    selection may have only `prefix` and `labels`, and `desired` no null.
+    """Makes the values the defaults of a group: devices that match later get them too, and fields that someone has set are
+    left alone. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
     """
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
-        """Required, unless `devices` has a name. Empty: all devices."""
+        """Required unless `devices` is given. An empty selection means all devices."""
 
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only those of the selection that have these names. The plan has at most 256 KiB as JSON. Not in answers."""
+        """Restricts the selection to these names. The whole plan is limited to 256 KiB of JSON. Omitted from responses."""
 
     def __init__(
         self,
@@ -179,11 +183,11 @@ class Rollout(_message.Message):
     state: _builtins.str
     """running, paused, standing, done, aborting, aborted, undoing or undone. After a dry run: planned."""
     reason: _builtins.str
-    """Why it has aborted by itself."""
+    """Why the rollout aborted automatically."""
     problem: _builtins.str
-    """Why it makes no progress: no worker runs it, or too few devices answer. Empty: nothing is wrong, or it has ended."""
+    """Why the rollout is stuck: no worker runs it, or too few devices answer. Empty if nothing is wrong or it has ended."""
     total: _builtins.int
-    """The devices that matched at its start."""
+    """How many devices matched at the start."""
     stage: _builtins.int
     """The canary is stage 1."""
     limit: _builtins.int
@@ -191,18 +195,18 @@ class Rollout(_message.Message):
     created_ms: _builtins.int
     """In ms since 1970."""
     waits_for: _builtins.str
-    """What must happen before it goes on, for people. Empty: it has ended, or is planned."""
+    """Human-readable: what must happen before the rollout continues. Empty if it has ended or is only planned."""
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """Devices by outcome, when the worker last looked. See RolloutDevice.
-        `deleted` counts those whose documents were deleted after they were given the change.
+        """The devices of `verdicts` in more detail, by the outcomes that RolloutDevice lists.
+        The extra key `deleted` counts the devices whose documents were deleted after they were given the change.
         """
 
     @_builtins.property
     def verdicts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """The devices of `counts` as good, bad, unknown, waiting (not written) and overridden. Empty up to release 0.4.0."""
+        """How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count."""
 
     def __init__(
         self,
@@ -239,11 +243,13 @@ class RolloutDevice(_message.Message):
     VERDICT_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     outcome: _builtins.str
-    """waiting     it has not been written
+    """The device's state in more detail than `verdict`:
+    waiting     it has not been written
     pending     it has not received the change, or may only be asleep
-    trying      it has fetched it, and neither succeeded nor failed yet
-    succeeded, failed
-    unchanged   it reported the values before
+    trying      it has fetched the change, and its deadline or soak time is running
+    succeeded   it is good with the new values
+    failed      it is bad with the new values
+    unchanged   it already reported the values before the rollout
     overridden  its fields were set by hand, or by another rollout
     refused     the schema, a limit or a running rollout does not allow the write
     reverting   the change is taken back, and its deadline or soak time is running
@@ -252,9 +258,9 @@ class RolloutDevice(_message.Message):
     left        it no longer matches a standing rollout, which is about to take its values back
     """
     detail: _builtins.str
-    """For people: why it is not good."""
+    """Human-readable: why the device is not good."""
     verdict: _builtins.str
-    """As in Rollout.verdicts."""
+    """good, bad, unknown, waiting or overridden."""
     def __init__(
         self,
         *,
@@ -282,11 +288,13 @@ class RolloutsStartRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
-    """With the syntax of a namespace's name."""
+    """Follows the same rules as a namespace name."""
     dry_run: _builtins.bool
     """Check and count, but store nothing."""
     request_id: _builtins.str
-    """Random, at most 64 bytes. A repeat with the same id and plan finds its rollout. Empty: only until that has ended."""
+    """An idempotency key: random, and at most 64 bytes. A retry with the same id and plan returns the rollout that the first
+    attempt started. Without an id, that works only until the rollout has ended.
+    """
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     def __init__(
@@ -377,9 +385,9 @@ class RolloutsListRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     all_namespaces: _builtins.bool
-    """Instead: those of all namespaces on which the caller has ADMIN, which may be none."""
+    """Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN."""
     limit: _builtins.int
-    """At most so many: the newest of those that have not ended, then the newest of the others. 0: all."""
+    """The most rollouts to return, or 0 for all. Those that have not ended are chosen first, and newer before older ones."""
     def __init__(
         self,
         *,
@@ -402,7 +410,7 @@ class RolloutsListResponse(_message.Message):
     ROLLOUTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def rollouts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Rollout]:
-        """Oldest first, and without `plan.desired` if that has more than 1 KiB."""
+        """Oldest first. `plan.desired` is omitted if it is larger than 1 KiB."""
 
     def __init__(
         self,
@@ -429,25 +437,27 @@ class RolloutsChangeRequest(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         ACTION_UNSPECIFIED: RolloutsChangeRequest._Action.ValueType  # 0
         ACTION_PAUSE: RolloutsChangeRequest._Action.ValueType  # 1
-        """No further devices are written. INVALID once it has ended or is aborting, as is RESUME."""
+        """Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting."""
         ACTION_RESUME: RolloutsChangeRequest._Action.ValueType  # 2
         ACTION_ABORT: RolloutsChangeRequest._Action.ValueType  # 3
-        """Ends it, and takes the change back from the devices that have not fetched it."""
+        """Ends the rollout, and takes the change back from the devices that have not fetched it."""
         ACTION_UNDO: RolloutsChangeRequest._Action.ValueType  # 4
-        """Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
-        device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
+        """Ends the rollout, and restores the earlier value of each field that has not been set since. If `desired` had no
+        value, it gets the value that the device reported before. The state becomes undone when no device's deadline or soak
+        time is running. Check `verdicts` then, because only the good devices are known to run their earlier values.
         """
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ACTION_UNSPECIFIED: RolloutsChangeRequest.Action.ValueType  # 0
     ACTION_PAUSE: RolloutsChangeRequest.Action.ValueType  # 1
-    """No further devices are written. INVALID once it has ended or is aborting, as is RESUME."""
+    """Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting."""
     ACTION_RESUME: RolloutsChangeRequest.Action.ValueType  # 2
     ACTION_ABORT: RolloutsChangeRequest.Action.ValueType  # 3
-    """Ends it, and takes the change back from the devices that have not fetched it."""
+    """Ends the rollout, and takes the change back from the devices that have not fetched it."""
     ACTION_UNDO: RolloutsChangeRequest.Action.ValueType  # 4
-    """Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
-    device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
+    """Ends the rollout, and restores the earlier value of each field that has not been set since. If `desired` had no
+    value, it gets the value that the device reported before. The state becomes undone when no device's deadline or soak
+    time is running. Check `verdicts` then, because only the good devices are known to run their earlier values.
     """
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
@@ -458,8 +468,8 @@ class RolloutsChangeRequest(_message.Message):
     name: _builtins.str
     action: Global___RolloutsChangeRequest.Action.ValueType
     if_created_ms: _builtins.int
-    """Only if the rollout has this `created_ms`, and so is not a later one of its name. Otherwise CONDITION_FAILED.
-    Nodes of 0.3.0 do not check it.
+    """Guards against changing a newer rollout with the same name: the call returns CONDITION_FAILED unless the rollout has
+    this `created_ms`.
     """
     def __init__(
         self,
@@ -512,16 +522,16 @@ class RolloutsSurveyRequest(_message.Message):
     namespace: _builtins.str
     name: _builtins.str
     limit: _builtins.int
-    """Of the listed devices of a page, 1..1000. 0: 1000."""
+    """The most devices to list in one page, up to 1000. 0 means 1000."""
     page: _builtins.bytes
-    """`next` of the page before."""
+    """The `next` of the previous page."""
     rank_max: _builtins.int
-    """For workers: only the waiting devices up to this rank. Those that were heard last have the lowest, and those that
-    report the values already have 65536. Absent: all devices.
+    """For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
+    devices that already report the values have 65536. Default: all devices.
     """
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """List the devices with these outcomes or verdicts. Empty: only count. Nodes up to 0.4.0 know only outcomes."""
+        """List the devices with these verdicts or outcomes. If empty, the devices are only counted."""
 
     def __init__(
         self,
@@ -545,7 +555,7 @@ Global___RolloutsSurveyRequest: _TypeAlias = RolloutsSurveyRequest  # noqa: Y015
 
 @_typing.final
 class RolloutsSurveyResponse(_message.Message):
-    """A page also ends at 2000 examined keys or after a second, so it may be empty."""
+    """A page also ends after 2000 examined keys or one second, so an empty page need not be the last."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -576,18 +586,18 @@ class RolloutsSurveyResponse(_message.Message):
     STEP_FIELD_NUMBER: _builtins.int
     KEPT_BAD_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
-    """Empty: this is the last page. Later pages have higher bytes."""
+    """Empty on the last page. The values ascend in byte order."""
     now_ms: _builtins.int
     """The cluster's time, in ms since 1970."""
     step: _builtins.int
-    """For workers: the highest step that has written one of these devices. 0: none has."""
+    """For workers: the highest step that has written one of these devices, or 0 if none has."""
     kept_bad: _builtins.int
-    """For workers: how many of those that are `kept` are bad. The others are unknown."""
+    """For workers: how many of the `kept` devices are bad. The others are unknown."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """All devices of the page, by outcome."""
+        """All devices that this page examined, by outcome."""
 
     def __init__(
         self,
@@ -618,9 +628,9 @@ class RolloutsStepRequest(_message.Message):
     namespace: _builtins.str
     name: _builtins.str
     id: _builtins.str
-    """Of the job."""
+    """The job's id."""
     step: _builtins.int
-    """CONDITION_FAILED unless the job's state has this step, and its definition still allows it."""
+    """The call returns CONDITION_FAILED unless the job's state has this step and its definition still allows the step."""
     def __init__(
         self,
         *,
@@ -664,10 +674,10 @@ class RolloutsStepResponse(_message.Message):
     GIVEN_FIELD_NUMBER: _builtins.int
     COUNTS_FIELD_NUMBER: _builtins.int
     given: _builtins.int
-    """The devices of the step that it has given the change, in this attempt or an earlier one, or that are deleted."""
+    """How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too."""
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """All of them by their outcome afterwards."""
+        """The step's devices by their outcome after the step."""
 
     def __init__(
         self,

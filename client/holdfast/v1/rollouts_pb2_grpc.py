@@ -31,11 +31,12 @@ if _version_not_supported:
 
 
 class RolloutsStub(object):
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     def __init__(self, channel):
@@ -77,49 +78,51 @@ class RolloutsStub(object):
 
 
 class RolloutsServicer(object):
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     def Start(self, request, context):
-        """Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-        INVALID, and nothing is stored, if `field` is:
+        """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+        If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
         "selection"    no device matches
         "devices"      a listed device does not exist
         "desired/..."  the result would violate the schema or a limit for some device
         "overlap"      a rollout that has not ended sets one of these fields for one of these devices
-        "name"         a job has this name
+        "name"         a job already has this name
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """The state and progress of one rollout.
+        """Returns the state and progress of one rollout.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists the rollouts of one namespace, or of all.
+        """Lists the rollouts of one namespace, or of all namespaces.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Change(self, request, context):
-        """Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished.
+        """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+        the worker has finished.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Survey(self, request, context):
-        """The present outcomes of a rollout's devices.
+        """Examines a rollout's devices now, and returns their verdicts in pages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -174,11 +177,12 @@ def add_RolloutsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Rollouts(object):
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     @staticmethod

@@ -27,11 +27,12 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RolloutsStub:
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     @_typing.overload
@@ -39,61 +40,67 @@ class RolloutsStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RolloutsAsyncStub: ...
     Start: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStartRequest, _rollouts_pb2.RolloutsStartResponse]
-    """Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-    INVALID, and nothing is stored, if `field` is:
+    """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+    If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
       "selection"    no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
       "overlap"      a rollout that has not ended sets one of these fields for one of these devices
-      "name"         a job has this name
+      "name"         a job already has this name
     """
     Get: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsGetRequest, _rollouts_pb2.RolloutsGetResponse]
-    """The state and progress of one rollout."""
+    """Returns the state and progress of one rollout."""
     List: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsListRequest, _rollouts_pb2.RolloutsListResponse]
-    """Lists the rollouts of one namespace, or of all."""
+    """Lists the rollouts of one namespace, or of all namespaces."""
     Change: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsChangeRequest, _rollouts_pb2.RolloutsChangeResponse]
-    """Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished."""
+    """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+    the worker has finished.
+    """
     Survey: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]
-    """The present outcomes of a rollout's devices."""
+    """Examines a rollout's devices now, and returns their verdicts in pages."""
     Step: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStepRequest, _rollouts_pb2.RolloutsStepResponse]
     """For workers: writes the devices of the step that the job has saved."""
 
 @_typing.type_check_only
 class RolloutsAsyncStub(RolloutsStub):
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Start: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStartRequest, _rollouts_pb2.RolloutsStartResponse]  # type: ignore[assignment]
-    """Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-    INVALID, and nothing is stored, if `field` is:
+    """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+    If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
       "selection"    no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
       "overlap"      a rollout that has not ended sets one of these fields for one of these devices
-      "name"         a job has this name
+      "name"         a job already has this name
     """
     Get: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsGetRequest, _rollouts_pb2.RolloutsGetResponse]  # type: ignore[assignment]
-    """The state and progress of one rollout."""
+    """Returns the state and progress of one rollout."""
     List: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsListRequest, _rollouts_pb2.RolloutsListResponse]  # type: ignore[assignment]
-    """Lists the rollouts of one namespace, or of all."""
+    """Lists the rollouts of one namespace, or of all namespaces."""
     Change: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsChangeRequest, _rollouts_pb2.RolloutsChangeResponse]  # type: ignore[assignment]
-    """Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished."""
+    """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+    the worker has finished.
+    """
     Survey: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]  # type: ignore[assignment]
-    """The present outcomes of a rollout's devices."""
+    """Examines a rollout's devices now, and returns their verdicts in pages."""
     Step: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStepRequest, _rollouts_pb2.RolloutsStepResponse]  # type: ignore[assignment]
     """For workers: writes the devices of the step that the job has saved."""
 
 class RolloutsServicer(metaclass=_abc_1.ABCMeta):
-    """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
-    (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+    """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
+    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
+    INVALID.
 
-    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
-    CONDITION_FAILED with the field "home".
+    A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
+    the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
     """
 
     @_abc_1.abstractmethod
@@ -102,13 +109,13 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsStartRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsStartResponse, _abc.Awaitable[_rollouts_pb2.RolloutsStartResponse]]:
-        """Starts a rollout. It examines all selected devices, so give it a deadline of some minutes (at most 10).
-        INVALID, and nothing is stored, if `field` is:
+        """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
+        If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
           "selection"    no device matches
           "devices"      a listed device does not exist
           "desired/..."  the result would violate the schema or a limit for some device
           "overlap"      a rollout that has not ended sets one of these fields for one of these devices
-          "name"         a job has this name
+          "name"         a job already has this name
         """
 
     @_abc_1.abstractmethod
@@ -117,7 +124,7 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsGetRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsGetResponse, _abc.Awaitable[_rollouts_pb2.RolloutsGetResponse]]:
-        """The state and progress of one rollout."""
+        """Returns the state and progress of one rollout."""
 
     @_abc_1.abstractmethod
     def List(
@@ -125,7 +132,7 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsListRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsListResponse, _abc.Awaitable[_rollouts_pb2.RolloutsListResponse]]:
-        """Lists the rollouts of one namespace, or of all."""
+        """Lists the rollouts of one namespace, or of all namespaces."""
 
     @_abc_1.abstractmethod
     def Change(
@@ -133,7 +140,9 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsChangeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsChangeResponse, _abc.Awaitable[_rollouts_pb2.RolloutsChangeResponse]]:
-        """Pauses, resumes, aborts or undoes a rollout. It answers at once; `state` tells when the worker has finished."""
+        """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
+        the worker has finished.
+        """
 
     @_abc_1.abstractmethod
     def Survey(
@@ -141,7 +150,7 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsSurveyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsSurveyResponse, _abc.Awaitable[_rollouts_pb2.RolloutsSurveyResponse]]:
-        """The present outcomes of a rollout's devices."""
+        """Examines a rollout's devices now, and returns their verdicts in pages."""
 
     @_abc_1.abstractmethod
     def Step(
