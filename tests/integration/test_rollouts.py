@@ -158,7 +158,7 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
         ("it a=1 --all --canary 0.5", 3, "a share such as"),
         ("it a=1 --all --canary 0", 3, "at least one device"),
         ("it a=1 --all --max-failures 0 --soak 31d", 3, "soak: must be from 0 seconds to 30 days"),
-        ("It a=1 --all", 3, "not a valid name"),
+        ("It a=1 --all", 3, "not a valid rollout name"),
     ],
 )
 @pytest.mark.usefixtures("client")
