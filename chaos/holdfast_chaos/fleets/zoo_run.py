@@ -148,7 +148,7 @@ class _Seed:
         self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
         self.animals = [Animal(broker, seen.plan, device) for device in seen.plan.devices]
         self._versioned = [each for each in self.animals if "versions" in each.device.kinds]
-        self._polled_at = 0.0
+        self._unchanged_at = 0.0  # the rollout was as in the last look
 
     async def provision(self) -> None:
         """The cluster has never heard of an early device, unless nothing else would tell its value."""
@@ -223,7 +223,7 @@ class _Seed:
         """Looks at each new state and stage. Returns whether one of `states` came in time."""
         looks, end = self.seen.looks, time.monotonic() + limit_s
         while True:
-            unchanged_at, self._polled_at = self._polled_at, time.monotonic()
+            unchanged_at, polled_at = self._unchanged_at, time.monotonic()
             status = await patiently(partial(self._rollouts.get, self._name))
             self.seen.reason = status.reason or ""
             is_new = not looks or (status.state, status.stage) != looks[-1][:2]
@@ -233,6 +233,8 @@ class _Seed:
                 looks.append(
                     Look(status.state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths)
                 )
+            if looks and (status.state, status.stage) == looks[-1][:2]:
+                self._unchanged_at = polled_at
             if status.state in states or time.monotonic() >= end:
                 return status.state in states
             if self._versioned:
