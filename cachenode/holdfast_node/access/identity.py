@@ -1,7 +1,8 @@
 """Whose a certificate is. `identify` decides it for every port, and for a node's own files.
 
 TLS has verified the chain before. `Trust.read` notes, once, what cannot change while a connection is open.
-`identify` adds what can: the members, the revoked keys and the time. See docs/operations/tls.md#certificate-identities.
+`identify` adds what can: the members, the revoked keys and the time.
+See docs/operations/tls.md#certificate-identities.
 """
 
 from __future__ import annotations
