@@ -286,3 +286,16 @@ async def test_a_starved_node_is_a_finding_but_one_pause_is_not(cluster):
 
     async with starved(cluster.nodes[3]):
         await cluster.finds("has waited for a CPU", kind="node-starved", node=3)
+
+
+@with_cluster(settings=PATIENT)
+async def test_long_heartbeats_do_not_hold_up_the_merge_of_idle_shards(cluster):
+    """An idle replica is as stale as its heartbeats, however well it keeps up."""
+    await cluster.create("idle", cuts=[b"m"])
+    admin = await cluster.admin_client()
+    left, right = await admin.list_shards("idle")
+
+    plan = await admin.merge_shards(left.group, right.group)
+    await admin.wait_for_plan(plan.id, timeout_s=30)
+
+    assert len(await admin.list_shards("idle")) == 1

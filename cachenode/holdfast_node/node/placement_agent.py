@@ -223,6 +223,14 @@ class PlacementAgent:
                 self._reports.forget(report.group)
         return tuple(reports)
 
+    def _reported_staleness(self, age_ms: int | None) -> int:
+        """A replica that keeps up is up to four heartbeats old, however long they are configured to be."""
+        if age_ms is None:
+            return -1
+        if age_ms <= max(STALENESS_MS_MIN, 4000 * self._driver.timing.heartbeat):
+            return STALENESS_MS_MIN
+        return min(age_ms, STALENESS_MS_MAX)
+
     def _prepared_or_new(self, number: int) -> ReplicaReport:
         """A replica that has fallen asleep needs a new report, because it keeps that one."""
         if number in self._prepared and self._local_replicas.replicas[number].group.asleep is None:
@@ -233,7 +241,6 @@ class PlacementAgent:
         replica = self._local_replicas.replicas[number]
         group, state = replica.group, replica.state
         sealed = state.sealed
-        age_ms = group.staleness_ms()
         leads = group.is_leader
         report = ReplicaReport(
             group=replica.entry.group,
@@ -244,7 +251,7 @@ class PlacementAgent:
             seal_term=sealed.term if sealed is not None else 0,
             max_aborted_plan=state.max_aborted_plan,
             has_own_snapshot=self._local_replicas.has_own_snapshot(replica.entry.group),
-            staleness_ms=-1 if age_ms is None else min(max(age_ms, STALENESS_MS_MIN), STALENESS_MS_MAX),
+            staleness_ms=self._reported_staleness(group.staleness_ms()),
             has_quorum=group.has_quorum(),
             level=state.level,
         )

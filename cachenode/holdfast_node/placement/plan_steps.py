@@ -32,8 +32,8 @@ COPY_BEHIND_BYTES_MAX = 1024 * 1024
 REPORT_AGE_MS_MAX = 1000
 """An older report does not show that a copy or replica keeps up."""
 MERGE_STALE_MS_MAX = 300
-"""Maximum staleness of the replicas of a merge. A replica that keeps up reports the time of two heartbeats
-each way. That leaves 100 ms of lag, the limit in docs/design/placement.md#splits-merges-and-moves.
+"""Maximum staleness of the replicas of a merge: two heartbeats each way, at their default length. With longer
+heartbeats, a node reports this value for a replica that keeps up.
 """
 
 
