@@ -74,7 +74,9 @@ def metrics(folder: Path, cluster: str) -> str:
         raise CommandError(f"{folder} has no device certificates: give the folder of their CA with --dir")
     label = json.dumps(cluster, ensure_ascii=False)
     lines = [f'{METRIC}{{cluster={label},of="{whose}"}} {min(ends[whose]):.0f}' for whose in ends]
-    return "\n".join([f"# TYPE {METRIC} gauge", *lines])
+    return "\n".join(
+        [f"# HELP {METRIC} When the first certificate expires.", f"# TYPE {METRIC} gauge", *lines]
+    )
 
 
 def _certificates(folder: Path) -> Iterator[tuple[bool, Fields]]:

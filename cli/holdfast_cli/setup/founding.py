@@ -133,7 +133,8 @@ class _Founding:
             if time.monotonic() > self._deadline:
                 code = EXIT_UNKNOWN if self._state in _UNFINISHED else EXIT_REFUSED
                 advice = f"`journalctl -u holdfast` on a host shows why; {self.remedy()}"
-                raise CommandError(f"{missing}. {advice}", code)
+                sentence = missing if missing.endswith("?") else f"{missing}."
+                raise CommandError(f"{sentence} {advice}", code)
             if missing != said and time.monotonic() > quiet_until:
                 note(f"waiting: {(said := missing)}")
             await asyncio.sleep(polling.POLL_S)

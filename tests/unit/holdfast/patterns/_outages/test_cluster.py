@@ -102,7 +102,7 @@ async def test_what_fails_is_repeated_and_bypassed_meanwhile(how):
         await cache.set(1, "new")
     else:
         arguments = {"invalidate": [1], "invalidate_tags": ["all"]}.get(how, [])
-        with pytest.raises(InvalidationError, match="repeats"):
+        with pytest.raises(InvalidationError, match="retries the invalidation"):
             await (write if how == "writing" else getattr(cache, how))(*arguments)
     assert [await cache.get(1), await service.cache_at("a/").get(1)] == ["new", "new"]
     for waiting in service.backend.injections.values():
