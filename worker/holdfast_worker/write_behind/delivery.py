@@ -62,6 +62,7 @@ class Delivery:
     Attributes:
         turn: for the table.
         retried: how many of the rows that are set aside the last pass has stored, and left.
+        has_scanned: set when `retried` is known.
         differences: the latest keys that have stayed though their rows differ, each with a column.
     """
 
@@ -72,6 +73,7 @@ class Delivery:
         self.turn, self.order, self._sweep = asyncio.Lock(), Order(), Sweep()
         storing.is_clear = self.order.is_clear
         self.retried: dict[str, int] = {}
+        self.has_scanned = asyncio.Event()
         self.differences: dict[bytes, str] = {}
         self._has_work, self._is_idle = asyncio.Event(), False
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
@@ -282,6 +284,7 @@ class Delivery:
                 wasted_s += time.monotonic() - began
             if not (start := page.next):
                 self.retried = {"stored": stored, "refused": left}
+                self.has_scanned.set()
                 return wasted_s
 
 

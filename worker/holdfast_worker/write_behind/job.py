@@ -31,7 +31,7 @@ from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
 DOUBT_S: Final = 10.0
-"""A job reports that it works after its first round, or this time. A claim passes even if a row is locked."""
+"""A job reports that it works after its first round and scan, or this time. A claim passes despite locks."""
 REPORT_S: Final = 0.5
 
 _GAPS: Final = {
@@ -117,12 +117,14 @@ class WriteBehind:
         if self._claim.note_round(ended.all_complete_ms):
             async with self._delivery.turn:
                 await self._store((), {})  # writes the new notes, and saves the state
-        self._works_at, self._complete_ms = 0, ended.all_complete_ms
+        self._complete_ms = ended.all_complete_ms
         self._report(done=None, total=None)
 
     # ---- reports ----
 
     async def _report_figures(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._delivery.has_scanned.wait(), REPORT_S)
         while True:
             with outages_pass():
                 for backlog in (c.backlog for c in await self._changes.list() if c.id == self._consumer.id):
@@ -145,5 +147,6 @@ class WriteBehind:
         found = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
         details: dict[str, object] = {name: each for name, each in found.items() if each}
         self._figures |= figures | {"details": details | {"complete_ms": self._complete_ms}}
-        if time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
+        has_begun = self._complete_ms and self._delivery.has_scanned.is_set()
+        if has_begun or time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
             self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)
