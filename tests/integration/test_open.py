@@ -104,7 +104,7 @@ def test_a_token_in_the_wrong_place_reaches_no_file_and_no_answer(cluster):
     ("mistake", "says"),
     [
         ("certificate", "this would be node 3"),
-        ("port", "not its HTTP or peer port"),
+        ("port", "for HTTP"),
         ("advertise", "node 2 is running at"),
     ],
 )

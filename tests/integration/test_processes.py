@@ -108,7 +108,8 @@ def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
         assert (other.returncode, "shared_port" in other.stderr) == (1, True)
     with host(1):
         assert "host.too_small processes=2 fit=1" in (tmp_path / "log").read_text()
-        assert answering(shared, 40) == {1, 2}
+        # Node 2 has no replica, so it takes connections only after it has reached node 1.
+        eventually(lambda: answering(shared, 40) == {1, 2}, "both nodes share the port")
         os.kill(int(Path(tmp_path, "data/process-2/LOCK").read_text()), signal.SIGKILL)
         eventually(lambda: not is_open(base + 1), "the second node has ended")
         assert 1 in answering(shared, 40)

@@ -604,6 +604,8 @@ async def running(job):
         finally:
             task.cancel()
             await asyncio.wait([task])
+            if not task.cancelled():
+                task.result()  # a job that has failed is the cause of any timeout
 
 
 def test_a_recovered_cluster_stops_the_job(site):
@@ -700,6 +702,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
 
         job._delivery._changes.take = take_and_write
         job._hand_in = lambda page: handed_in.set() or hand_in(page)
+        job._claim.note_round = lambda _: False  # a checkpoint needs the turn, and would hold up the page
         async with running(job):
             # A run does not announce its count, so this polls.
             while run.items < 2:  # noqa: ASYNC110
