@@ -101,7 +101,8 @@ class _Bridge:
     async def serve(self) -> None:
         try:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._notices.until_watching(), WATCH_S)
+                async with asyncio.timeout(WATCH_S):
+                    await self._notices.until_watching()
             self._run.check_held()
             async with self._tasks:
                 try:

@@ -354,7 +354,8 @@ class Notices:
             await self._resend_all()
             self.is_resending = False
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_gap.wait(), pause_s)
+                async with asyncio.timeout(pause_s):
+                    await self._has_gap.wait()
 
     async def _resend_all(self) -> None:
         while True:

@@ -244,7 +244,8 @@ class Presence:
                 await asyncio.sleep(RENEW_S)
             else:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._has_log.wait(), RENEW_S)
+                    async with asyncio.timeout(RENEW_S):
+                        await self._has_log.wait()
             self._logs = 0
             if len(self._devices) > 0.9 * DEVICES_MAX:
                 self._devices = {

@@ -124,7 +124,8 @@ class WriteBehind:
 
     async def _report_figures(self) -> None:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._delivery.has_scanned.wait(), REPORT_S)
+            async with asyncio.timeout(REPORT_S):  # in Python 3.11, `wait_for` can swallow a cancellation
+                await self._delivery.has_scanned.wait()
         while True:
             with outages_pass():
                 for backlog in (c.backlog for c in await self._changes.list() if c.id == self._consumer.id):
