@@ -23,6 +23,7 @@ from types import SimpleNamespace
 import grpc
 import holdfast
 import pytest
+import uvloop
 from click.testing import CliRunner
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.endpoints import find_credentials
@@ -144,7 +145,8 @@ class Hosts:
             finally:
                 await self.stop(*self._running)
 
-        asyncio.run(run())
+        # As in production. asyncio's own loop leaks a connection that it accepts while the port is closed.
+        uvloop.run(run())
 
 
 async def logged(caplog, text: str) -> None:
