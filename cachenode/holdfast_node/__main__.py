@@ -84,6 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if not options.process:
                 return host.run(config, arguments)
             if options.process > len(nodes):
+                # Raised here so that the handler below reports it like any other configuration error.
                 raise ConfigError("processes", "was lowered while nodes run: restart them all")  # noqa: TRY301
             host.end_with_parent()
             config = nodes[options.process - 1]

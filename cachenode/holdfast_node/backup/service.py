@@ -103,7 +103,8 @@ class BackupService:
                 keys=image.key_count,
                 stale=stale,
             )
-            await asyncio.wait_for(call.send(head), STALLED_S)
+            async with asyncio.timeout(STALLED_S):
+                await call.send(head)
             began = system.thread_cpu()
             for places, records in image.records():
                 if not call.caller.is_local:
@@ -111,7 +112,8 @@ class BackupService:
                 authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
                 response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
                 await asyncio.sleep(rest * (system.thread_cpu() - began))
-                await asyncio.wait_for(call.send(response), STALLED_S)
+                async with asyncio.timeout(STALLED_S):
+                    await call.send(response)
                 began = system.thread_cpu()
         finally:
             image.release()

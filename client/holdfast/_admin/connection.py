@@ -201,7 +201,11 @@ class Connection(Admin):
             raise failures.error("backups") from None
         call = self._channels.open_responses(address, rpc_of(request).path, request.SerializeToString())
         try:
-            while isinstance(page := await asyncio.wait_for(call.read(), self.timeout_s), bytes):
+            while True:
+                async with asyncio.timeout(self.timeout_s):
+                    page = await call.read()
+                if not isinstance(page, bytes):
+                    break
                 yield ReadShardResponse.FromString(page)
         except TimeoutError:
             failures.add_silence(address, "has stopped answering")

@@ -113,7 +113,8 @@ class FleetWatch:
     async def __aenter__(self) -> Self:
         try:
             if not self._has_started:
-                await asyncio.wait_for(self._receive(), self._timeout_s)
+                async with asyncio.timeout(self._timeout_s):
+                    await self._receive()
         except TimeoutError:
             message = f"no node could start the watch in {self._timeout_s:g} s: it needs every shard"
             raise error(Reason.DEADLINE, message) from None

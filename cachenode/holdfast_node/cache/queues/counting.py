@@ -60,11 +60,12 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         for queue, change in pending.items():
             if change and change.marks and change.marks[2]:
                 counts.append(Count(queue, step.key, *change.marks[1:3]))
-            elif (
-                _is_doubtful(queue, change, space.level)
-                if change
-                else record is None or queue.doubts(step.key, record)
-            ):
+                continue
+            if change:
+                is_doubtful = _is_doubtful(queue, change, space.level)
+            else:
+                is_doubtful = record is None or queue.doubts(step.key, record)
+            if is_doubtful:
                 counts.append(Count(queue, step.key, start))
     if op.txn is None or not steps:
         return changed[0] if changed else op, counts

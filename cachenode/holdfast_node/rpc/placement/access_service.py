@@ -141,7 +141,8 @@ class AccessService:
         gate, known = self._context.gate, request.known_version
         if gate.table.version == known:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(gate.reached(known + 1), min(request.wait_ms, WAIT_MS_MAX) / 1000)
+                async with asyncio.timeout(min(request.wait_ms, WAIT_MS_MAX) / 1000):
+                    await gate.reached(known + 1)
         version = gate.table.version
         return pb.ListRevocationsResponse(version=version, keys=() if version == known else gate.revoked.keys)
 

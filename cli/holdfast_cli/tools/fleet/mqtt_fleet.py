@@ -56,7 +56,8 @@ class MqttFleet(Fleet):
         async with asyncio.TaskGroup() as tasks:
             connection = tasks.create_task(firmware.run())
             try:
-                await asyncio.wait_for(firmware.settled.wait(), ANSWER_S_MAX)
+                async with asyncio.timeout(ANSWER_S_MAX):
+                    await firmware.settled.wait()
             except TimeoutError:
                 advice = "check the broker, and that `holdfast job list` has a running job of the kind mqtt"
                 raise CommandError(f"{device.name}: {firmware.problem}; {advice}") from None

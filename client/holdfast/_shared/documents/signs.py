@@ -38,7 +38,8 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
     """The fields after which the device has crashed or restarted, unless it has stayed up since."""
-    found, age_ms = [], now_ms - record.created_ms
+    found = []
+    age_ms = now_ms - record.created_ms
     for mark in record.marks[:]:
         trial = mark.trial
         if trial.grave and (trial.away or age_ms < soak_start(Confirmations(record), mark) + trial.soak_ms):
@@ -48,7 +49,8 @@ def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
 
 def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
     """Returns whether the record has changed. run: of the bridge that has seen the event."""
-    before, at_ms = record.SerializeToString(), now_ms - record.created_ms - event.ago_ms
+    before = record.SerializeToString()
+    at_ms = now_ms - record.created_ms - event.ago_ms
     for mark in record.marks[:]:
         was_sent = mark.HasField("fetched_ms") or mark.restored
         if mark.HasField("trial") and was_sent and at_ms >= marks.sent_ms(mark):
@@ -59,7 +61,9 @@ def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> boo
 
 
 def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: int) -> None:
-    trial, confirmations, noted = mark.trial, Confirmations(record), record.connection
+    trial = mark.trial
+    confirmations = Confirmations(record)
+    noted = record.connection
     if is_unwatched(mark, run, at_ms):
         trial.calm_ms = max(trial.calm_ms, at_ms)
     is_confirmed = not confirmations.unconfirmed(mark)
@@ -71,15 +75,18 @@ def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: in
     if event.kind == Event.KIND_CAME:
         is_sign = trial.restarts
         if marks.may_have_missed(mark):  # it is sent the values again; a goodbye excuses it only twice
-            trial.unasked, trial.received_ms = trial.away or not trial.received_ms, at_ms
+            trial.unasked = trial.away or not trial.received_ms
+            trial.received_ms = at_ms
         if trial.away or trial.restarts:
-            trial.away, trial.calm_ms = False, max(trial.calm_ms, at_ms)
+            trial.away = False
+            trial.calm_ms = max(trial.calm_ms, at_ms)
     elif event.kind == Event.KIND_GOODBYE:
         is_sign = False
         trial.restarts |= not is_habit
         trial.grave |= stays_connected
     else:
-        is_sign = trial.away = True
+        is_sign = True
+        trial.away = True
         trial.grave |= stays_connected or (event.kind == Event.KIND_CLOSED and not is_habit)
     trial.run = run
     if is_sign and (is_confirmed or trial.grave):
@@ -91,5 +98,6 @@ def note_return(record: DeviceRecord, now_ms: int) -> bool:
     """For a device that is heard, in case the bridge has not seen it come. Returns whether it was away."""
     away = [mark.trial for mark in record.marks[:] if mark.trial.away]
     for trial in away:
-        trial.away, trial.calm_ms = False, now_ms - record.created_ms
+        trial.away = False
+        trial.calm_ms = now_ms - record.created_ms
     return bool(away)

@@ -116,7 +116,8 @@ class Writer:
             task.add_done_callback(lambda _: steps.release())
         await steps.acquire()
         try:
-            await asyncio.wait_for(steps.acquire(), self._settings.timeout_s)
+            async with asyncio.timeout(self._settings.timeout_s):
+                await steps.acquire()
         except TimeoutError:
             raise StoreError(f"the store of {key!r} took more than {self._settings.timeout_s:g} s") from None
         await asyncio.shield(task)
