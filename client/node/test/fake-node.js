@@ -49,7 +49,7 @@ class FakeNode {
     this.server = new grpc.Server();
     const handle = (method) => (call, respond) => this.calls.put({ method, request: call.request, call, respond });
     const handlers = (...methods) => Object.fromEntries(methods.map((method) => [method, handle(method)]));
-    const cache = handlers("Get", "Put", "Delete", "Increment", "Touch", "Txn");
+    const cache = handlers("Get", "Put", "Delete", "Increment", "Touch", "Txn", "GetTime");
     this.server.addService(services.Cache.service, { ...cache, Stream: (stream) => this.serve(stream) });
     this.server.addService(services.Devices.service, handlers("Get", "Update", "Delete", "Watch"));
     this.server.addService(services.Watch.service, handlers("WatchPrefix"));
@@ -127,9 +127,9 @@ function failed(reason, outcome = "REFUSED", fields = {}) {
 }
 
 /** What ends a unary call or a watch. */
-function refusedStatus(reason) {
+function refusedStatus(reason, outcome, fields) {
   const metadata = new grpc.Metadata();
-  metadata.set("holdfast-error-bin", definitions["holdfast.v1.Error"].serialize(failed(reason).error));
+  metadata.set("holdfast-error-bin", definitions["holdfast.v1.Error"].serialize(failed(reason, outcome, fields).error));
   return { code: grpc.status.UNAVAILABLE, metadata };
 }
 

@@ -1,7 +1,7 @@
 // Frames, order and retries, against a node whose every answer the test decides.
 const assert = require("node:assert/strict");
 const { test } = require("node:test");
-const { failed, start } = require("./fake-node");
+const { failed, refusedStatus, start } = require("./fake-node");
 
 const values = (frame) => frame.operations.map(({ put }) => `${put.value}`);
 const ok = { revision: 1 };
@@ -232,6 +232,31 @@ test("at a node that does not forward, retries are unary calls, one at a time, w
   if (next.respond) next.respond(null, ok);
   else next.answer();
   await calls[1];
+});
+
+/** Returns `call`, whose retry was a unary call that came too late, and `next`, the attempt after that. */
+async function lateUnaryWrite(context, field) {
+  const { client, node } = await start(context);
+  node.welcome.forwards = false;
+  const call = client.increment("k");
+  (await node.frames.take()).answer([failed("NOT_LEADER")]);
+  (await node.calls.take()).respond(refusedStatus("TOO_LATE", "UNKNOWN", { field }));
+  (await node.calls.take()).respond(null, { stampMs: Date.now() + 3_600_000 });
+  return { call, next: Promise.race([node.calls.take(), node.frames.take()]) };
+}
+
+test("a late unary write gets a new identity if the node rules out an effect", async (context) => {
+  const { call, next } = await lateUnaryWrite(context, "request_id.not_after_ms");
+  const retry = await Promise.race([next, call]);
+  if (retry.respond) retry.respond(null, { number: 1 });
+  else retry.answer([{ number: 1 }]);
+  assert.equal(await call, 1n);
+});
+
+test("a late unary write that may have had an effect is not sent again", async (context) => {
+  const { call, next } = await lateUnaryWrite(context, "");
+  const failure = assert.rejects(call, { reason: "TOO_LATE", outcome: "UNKNOWN" });
+  await Promise.race([failure, next.then(() => assert.fail("it was sent again"))]);
 });
 
 test("a failed condition has the key's revision, also as JSON", async (context) => {

@@ -3,6 +3,8 @@ package holdfast.client;
 import com.google.protobuf.ByteString;
 import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheOuterClass.Answers;
+import holdfast.v1.CacheOuterClass.GetTimeRequest;
+import holdfast.v1.CacheOuterClass.GetTimeResponse;
 import holdfast.v1.CacheOuterClass.IncrementRequest;
 import holdfast.v1.CacheOuterClass.IncrementResponse;
 import holdfast.v1.CacheOuterClass.Operation;
@@ -13,6 +15,7 @@ import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
 import holdfast.v1.Types.TokenEntry;
+import io.grpc.Metadata;
 import io.grpc.Server;
 import io.grpc.Status;
 import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
@@ -68,6 +71,9 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     volatile boolean forwards = true;
 
     volatile long incarnation = 1;
+
+    /** If it is set, the next unary call fails with it. */
+    volatile Types.Error unaryFailure;
 
     /** True: the map lacks its address, as if the endpoint were a load balancer. */
     volatile boolean isBalanced;
@@ -144,8 +150,24 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
                 .setIncrement(request.getIncrement())
                 .build();
         arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
+        if (unaryFailure != null) {
+            var trailers = new Metadata();
+            trailers.put(Failures.DETAILS, unaryFailure);
+            unaryFailure = null;
+            responses.onError(Status.UNKNOWN.asException(trailers));
+            return;
+        }
         responses.onNext(IncrementResponse.newBuilder()
                 .setNumber(write(operation).getNumber())
+                .build());
+        responses.onCompleted();
+    }
+
+    /** Its clock is an hour ahead of the client's. */
+    @Override
+    public void getTime(GetTimeRequest request, StreamObserver<GetTimeResponse> responses) {
+        responses.onNext(GetTimeResponse.newBuilder()
+                .setStampMs(System.currentTimeMillis() + 3_600_000)
                 .build());
         responses.onCompleted();
     }

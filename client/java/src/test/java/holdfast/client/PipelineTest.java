@@ -204,6 +204,32 @@ class PipelineTest {
         assertEquals(OUTCOME_UNKNOWN, failure.outcome());
     }
 
+    /** The first attempt is refused, and the retry is a unary call that is too late. */
+    private void connectForALateUnaryWrite(String field) {
+        var isFirst = new AtomicBoolean(true);
+        node.fate = arrival -> isFirst.getAndSet(false) ? Fate.REFUSE_WITHOUT_QUORUM : Fate.SERVE;
+        node.forwards = false;
+        node.unaryFailure = Failures.unknown(Reason.REASON_TOO_LATE, "too late").toBuilder()
+                .setField(field)
+                .build();
+        connect();
+    }
+
+    @Test
+    void aLateUnaryWriteGetsANewIdentityIfTheNodeRulesOutAnEffect() {
+        connectForALateUnaryWrite("request_id.not_after_ms");
+        assertEquals(1, cache.increment("n", 1));
+        assertEquals(3, node.arrivals().size());
+    }
+
+    @Test
+    void aLateUnaryWriteThatMayHaveHadAnEffectIsNotSentAgain() {
+        connectForALateUnaryWrite("");
+        var failure = assertThrows(HoldfastException.class, () -> cache.increment("n", 1));
+        assertEquals(OUTCOME_UNKNOWN, failure.outcome());
+        assertEquals(2, node.arrivals().size());
+    }
+
     @Test
     void aRefusedWriteIsNotRetriedAfterALaterOneOfItsKeyHasSucceeded() throws InterruptedException {
         connect();
