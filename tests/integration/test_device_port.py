@@ -140,6 +140,7 @@ def test_it_closes_when_its_node_ends(cluster, channel, number):
     assert sync(channel).full
 
 
+@pytest.mark.slow
 def test_a_node_runs_without_standard_streams_and_in_any_folder(cluster, channel, tmp_path):
     """Python files there are not imported, and it stops cleanly."""
     node = cluster.nodes[1]

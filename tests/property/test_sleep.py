@@ -76,6 +76,7 @@ def run(seed: int) -> tuple[list[object], set[bool]]:
     return seen, slept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_sleep_changes_no_outcome_election_or_age(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Under the same writes, reads, transfers, cuts, pauses and restarts."""

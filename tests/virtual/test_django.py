@@ -89,6 +89,7 @@ async def test_reads_do_not_wait_for_an_election(cluster, worker):
     assert await seconds_of(cluster, asyncio.gather(*reads)) < 1.2 * CACHE_TIMEOUT_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["connected", "reads first", "new"])
 @pytest.mark.parametrize("fault", FAULTS)
 @with_cluster(splits=["django:::1:m"])

@@ -70,6 +70,7 @@ def empty_machine(cluster, host, advertise, way):
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["seeds", "join"])
 @with_cluster()
 async def test_a_machine_with_the_configuration_of_another_does_not_take_its_place(cluster, way):

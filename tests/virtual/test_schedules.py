@@ -13,7 +13,8 @@ from tests.planted.race_bugs import RACE_BUGS
 from tests.virtual import promises, schedule
 
 ROOT = Path(__file__).parents[2]
-SEEDS = 24
+QUICK_SEEDS = range(1, 13)
+SLOW_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(13, 24)]
 # The faults that make a rare race frequent.
 NEEDS = {"waiting-follower-counts-as-dead": ("--nemesis", "kill-leader")}
 BREAKS = {
@@ -30,7 +31,7 @@ def python(*arguments, **variables):
     )
 
 
-@pytest.mark.parametrize("seed", range(1, SEEDS))
+@pytest.mark.parametrize("seed", [*QUICK_SEEDS, *SLOW_SEEDS])
 def test_a_schedule_is_valid(seed):
     options = schedule.options_of(seed)
     report = schedule.run(options)
@@ -39,6 +40,7 @@ def test_a_schedule_is_valid(seed):
     assert report.verdict is Verdict.VALID, "\n".join([schedule.describe(options), *report.findings, replay])
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_another_process():
     """The digest covers the time of every event. This process has run other tests, and hashes differently."""
     report = schedule.run(schedule.options_of(0))

@@ -97,6 +97,7 @@ def test_forgotten_deletions_give_the_whole_section(client):
     assert client.devices.sync("e", client.devices.sync("f").point).full
 
 
+@pytest.mark.slow
 def test_list_filters_over_many_pages(client):
     """It skips keys that are no documents, and no call overwrites one."""
     client.put("d-plain", "x")

@@ -15,6 +15,7 @@ def snapshot_bytes(state: State) -> int:
     return size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [1, 1000])
 @pytest.mark.parametrize(
     ("kind", "fields"),

@@ -315,6 +315,7 @@ def test_hits_at_a_follower_reach_the_policy_after_the_next_entry():
     assert b"a0000000" in held(replica)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [VALUE, VALUE * 100])
 def test_a_scan_through_markers_leaves_the_keys_that_are_read(value):
     """A loader writes a marker and then the value, however large. The marker stays until then."""

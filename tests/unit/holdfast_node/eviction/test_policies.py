@@ -65,6 +65,7 @@ def hit_ratio(name, trace):
     return 100 * (1 - textbook.replay(trace, missing_of, store) / len(trace))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(POLICIES.keys() - {DEFAULT}))
 @pytest.mark.parametrize("trace", ["recent", "scans"])
 def test_a_policy_hits_as_its_textbook_version_does(name, trace):
@@ -91,6 +92,7 @@ def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
     assert hit_ratio(DEFAULT, TRACES[trace]) > textbook.hit_ratio("lru", TRACES[trace], CAPACITY) + gain
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load", written_first.LOADS)
 @pytest.mark.parametrize("trace", ["", "recent"])
 def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):

@@ -31,6 +31,7 @@ def test_a_taken_port_is_named_and_a_free_one_stays_free() -> None:
         pass
 
 
+@pytest.mark.slow
 def test_silent_and_surplus_connections_are_closed(tmp_path, monkeypatch) -> None:
     """A surplus one gets no byte. When the silent ones have timed out, clients are served again."""
     monkeypatch.setattr(listener, "SILENT_S", 1.0)

@@ -42,6 +42,7 @@ class SmallDisks(KeptCores):
         assert not any(node.keys(SOURCE) for node in self.on())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_other_files", "restarts"), [(False, 0), (True, 3)])
 def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restarts: int) -> None:
     """Restarts on them lose no key."""
@@ -61,6 +62,7 @@ def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restart
     assert not cluster.is_refused_within(count // 2)
 
 
+@pytest.mark.slow
 def test_a_consumer_can_be_dropped_on_full_disks() -> None:
     """Its queue keeps the values of deleted keys."""
     cluster = SmallDisks(placement=True, level=LEVEL_MAX)
@@ -77,6 +79,7 @@ def test_a_consumer_can_be_dropped_on_full_disks() -> None:
     assert not cluster.is_refused_within(5)
 
 
+@pytest.mark.slow
 def test_deleting_a_namespace_frees_three_full_disks() -> None:
     """Even if other files have taken all free space."""
     cluster = SmallDisks(eviction="noevict", placement=True, level=LEVEL_MAX)
@@ -88,6 +91,7 @@ def test_deleting_a_namespace_frees_three_full_disks() -> None:
     cluster.until(lambda: all(node.disk.free_bytes() > 4 * MIB for node in cluster.on()), 15)
 
 
+@pytest.mark.slow
 def test_a_cache_evicts_for_its_disks() -> None:
     """It takes twice as many values as fit."""
     assert not SmallDisks().is_refused_within(200)

@@ -306,6 +306,7 @@ def test_a_closing_node_ends_watches_with_a_reason(tmp_path: Path) -> None:
     assert code is grpc.StatusCode.OK
 
 
+@pytest.mark.slow
 def test_a_stalled_client_does_not_block_snapshots_of_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -132,6 +132,7 @@ def test_a_burst_may_take_about_half_of_the_table_at_once() -> None:
     assert slowed().shard.state.sessions.byte_count == pytest.approx(TABLE_BYTES / 2, rel=0.03)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "heavy",
     [{"frames": 10, "rows": 8}, {"frames": 15, "rows": 1, **LARGE}, {"frames": 80, "rows": 1, "user": 1}],

@@ -799,6 +799,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(STEPS, STEPS, st.booleans(), st.sampled_from([ALL, KeyRange(b"ab", b"c"), KeyRange.of_prefix(b"c")]))
 def test_delivered_events_lead_to_the_state(

@@ -77,6 +77,7 @@ def test_snapshots_come_while_there_is_room_for_them(segments, has_snapshot):
     assert (cluster.first.group().own_snapshot() is not None) == has_snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_deletes_free_a_full_disk(seed):
     """Whether entries or other files have filled it, and also after restarts. Nothing is lost."""

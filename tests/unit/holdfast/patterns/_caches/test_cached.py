@@ -165,6 +165,7 @@ async def outdated_reads(seed, monkeypatch):
     return state["outdated"]
 
 
+@pytest.mark.slow
 def test_no_schedule_serves_a_row_from_before_a_finished_write(monkeypatch):
     """The same schedules find a store without a condition."""
     assert not any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))

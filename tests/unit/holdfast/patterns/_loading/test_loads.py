@@ -178,6 +178,7 @@ def faults(monkeypatch):
     )
 
 
+@pytest.mark.slow
 def test_no_schedule_serves_an_old_or_uncommitted_row(faults, caplog):
     """None leaves a slot taken or a key bypassed, or makes asyncio complain."""
     gc.collect()  # what other tests have left

@@ -220,6 +220,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @seed(1)
 @given(VALUES, st.sampled_from([None, *(annotation for annotation, _ in TYPED_VALUES)]))
 def test_any_value_comes_back_unchanged_whatever_its_annotation(value, annotation):

@@ -197,6 +197,7 @@ def test_a_paused_balance_transfers_no_leadership():
     assert world.propose().proposals == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [3, 4])
 def test_hosts_of_sixteen_cores_share_the_work_and_no_shard(hosts):
     """With 14 nodes on each and two shards for each node."""

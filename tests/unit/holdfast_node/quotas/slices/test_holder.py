@@ -66,6 +66,7 @@ class Limited(Cores):
         self.until(lambda: not state.plans, 30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
 @pytest.mark.parametrize("letters", ["aaaaaaaa", "abcdefgh"])
 def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, letters):
@@ -83,6 +84,7 @@ def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, let
     assert f"holds {most} {unit} and its limit is {most} {unit}" in cluster.results[0].message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
 @pytest.mark.parametrize("eviction", ["clock", "adaptive"])
 def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_its_limit(limit, eviction):
@@ -101,6 +103,7 @@ def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_it
     assert cluster.counts()[-1] >= 360
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max_bytes": 3 * SIZE + 500}, {"max_keys": 3}])
 @pytest.mark.parametrize(("eviction", "accepted"), [("clock", 8), ("adaptive", 8), ("noevict", 3)])
 def test_a_limit_with_room_for_fewer_values_than_there_are_shards_is_used(limit, eviction, accepted):

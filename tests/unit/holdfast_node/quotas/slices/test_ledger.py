@@ -66,6 +66,7 @@ class Unreliable(Limited):
         shard.write(b"", 0, data, list(map(decode_operation, data)), shard.clock.monotonic() + 60, done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2, 3, 28])
 def test_the_limit_holds_and_is_usable_whatever_happens_to_orders(seed, monkeypatch):
     """The slices never exceed it, no write is refused for good below it, and none waits without bound."""

@@ -155,6 +155,7 @@ def simulated(test):
     return runner
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "case",
     [

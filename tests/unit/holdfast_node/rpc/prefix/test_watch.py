@@ -10,6 +10,7 @@ from typing import Any
 from unittest import mock
 
 import grpc
+import pytest
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2, placement_pb2
@@ -54,6 +55,7 @@ def create(channel: grpc.Channel, shards: int, **namespace: Any) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_snapshot_and_later_changes_cover_64_hashed_shards(tmp_path: Path) -> None:
     """Also for a prefix inside one unit. A watch ends with its namespace, and so does its point."""
 
