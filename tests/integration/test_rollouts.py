@@ -130,11 +130,14 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
         assert "1 device may still run" in refusal
         assert "MQTT devices are not told about deletions" in refusal
         assert having(client, "bad", "kept") == NAMES[1:2]
+        (listed,) = cluster.run("rollout status bad --devices kept -n fleet")["devices"]
+        assert (listed["outcome"], listed["verdict"]) == ("kept", "unknown")
         client.devices.update(NAMES[1], reported={"level": 1})
         kept = cluster.run("rollout undo bad -n fleet")["kept"]
 
         assert alerting(cluster) == []
-        assert kept == [{"device": NAMES[0], "outcome": "overridden", "detail": "set by hand: level"}]
+        released = {"device": NAMES[0], "outcome": "overridden", "detail": "set by hand: level"}
+        assert kept == [released | {"verdict": "overridden"}]
         assert [client.devices.get(name).desired["level"] for name in NAMES] == [-1, *range(1, 8)]
         client.rollouts.start("good", {"mode": "eco"}, prefix="lamp-", canary="25%", soak=0)
 

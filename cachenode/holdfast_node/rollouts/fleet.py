@@ -112,7 +112,7 @@ class Fleet:
                 await self._make_way()
                 change.restored(document, mark)  # raises why it was not
             if self._is_active and change.plan.standing and not change.selects(document):
-                return Judgment(Outcome.LEFT)
+                return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
             return await self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return await self._judge(document, mark)

@@ -12,6 +12,7 @@ import click
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.documents import patches
 from holdfast._shared.retry import may_pass
+from holdfast._shared.rollouts import BAD, UNKNOWN
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
@@ -31,7 +32,7 @@ WORKER_S: Final = 10.0
 STUCK_S: Final = 60.0
 """A command gives up after so long without a working job. The rollout stays."""
 KEPT_ROWS_MAX: Final = 20
-_NOT_RESTORED: Final = ("overridden", "refused", "kept", "reverting")
+_NOT_RESTORED: Final = (BAD, UNKNOWN, "overridden")
 _COLUMNS: Columns[Rollout] = {
     "NAME": "name",
     "STATE": "state",
@@ -50,15 +51,12 @@ async def start(
         options.note_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
         found = await client.rollouts.start(name, patch, **selection, **settings)
-        kept: list[RolloutDevice] = []
         if not found.total:
             note("no device matches yet")
         if found.state != "planned":
             with _after(f"rollout {name} has started"):
                 found = await (_settled if waits else _taken)(client, name)
-                kept = await _devices_of(client, found, ["kept"]) if waits else []
     showing.print_rollout(options, found)
-    _print_some(options, found, "deleted, but still reported", kept)
     _check_success(found, waits=waits)
 
 
@@ -93,15 +91,16 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         with _after(f"the {action} is stored"):
             if action != "pause":
                 found = await (_taken if action == "resume" else _settled)(client, name)
-            if found.state == "undone":
-                kept = await _devices_of(client, found, _NOT_RESTORED)
-    more = {"kept": [each._asdict() for each in kept]} if action == "undo" else {}
+            if found.state == "undone" and any(found.verdicts[each] for each in _NOT_RESTORED):
+                kept = [each async for each in client.rollouts.devices(name, _NOT_RESTORED)]
+    more = {"kept": list(map(showing.device_fields, kept))} if action == "undo" else {}
     showing.print_rollout(options, found, more)
-    _print_some(options, found, "not restored", kept)
+    if kept and not options.is_json:
+        _print_not_restored(options, found, kept)
     if refused := sum(each.outcome == "refused" for each in kept):
         advice = "change the schema, and undo it again"
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
-    if left := sum(each.outcome in ("kept", "reverting") for each in kept):
+    if left := sum(each.verdict in (BAD, UNKNOWN) for each in kept):
         raise CommandError(
             f"{count_text(left, 'device')} may still run the values of rollout {name}. An offline device"
             " gets its earlier values when it returns:"
@@ -115,21 +114,12 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         )
 
 
-async def _devices_of(client: Client, found: Rollout, outcomes: Sequence[str]) -> list[RolloutDevice]:
-    if not any(found.counts[each] for each in outcomes):
-        return []
-    return [each async for each in client.rollouts.devices(found.name, outcomes)]
-
-
-def _print_some(options: Options, found: Rollout, what: str, devices: Sequence[RolloutDevice]) -> None:
-    if devices and not options.is_json:
-        click.echo(f"\n{what} on {count_text(len(devices), 'device')}:")
-        showing.print_devices(options, devices[:KEPT_ROWS_MAX])
-        if len(devices) > KEPT_ROWS_MAX:
-            chosen = "--devices bad --devices unknown --devices overridden"
-            note(
-                f"to list them all, run `holdfast rollout status {found.name} {chosen} -n {found.namespace}`"
-            )
+def _print_not_restored(options: Options, found: Rollout, devices: Sequence[RolloutDevice]) -> None:
+    click.echo(f"\nnot restored on {count_text(len(devices), 'device')}:")
+    showing.print_devices(options, devices[:KEPT_ROWS_MAX])
+    if len(devices) > KEPT_ROWS_MAX:
+        chosen = " ".join(f"--devices {verdict}" for verdict in _NOT_RESTORED)
+        note(f"to list them all, run `holdfast rollout status {found.name} {chosen} -n {found.namespace}`")
 
 
 @contextmanager

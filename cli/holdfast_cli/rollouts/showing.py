@@ -18,6 +18,13 @@ from holdfast_cli.output import Columns, Fields, count_text, one_line, print_jso
 if TYPE_CHECKING:
     from holdfast.rollouts import Rollout, RolloutDevice
 
+_DEVICE_COLUMNS: Columns[RolloutDevice] = {
+    "DEVICE": ("device", patches.printable),
+    "VERDICT": "verdict",
+    # Nodes up to 0.4.0 give no reason for an unknown device.
+    "WHY": lambda each: patches.printable(each.detail or (each.outcome if each.verdict == UNKNOWN else "")),
+}
+
 
 def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
     """more: further fields of the JSON."""
@@ -45,12 +52,13 @@ def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None 
             click.echo(f"{label:<10} {one_line(str(text))}")
 
 
+def device_fields(device: RolloutDevice) -> Fields:
+    return device._asdict() | {"verdict": device.verdict}
+
+
 def print_devices(options: Options, devices: Sequence[RolloutDevice], empty: str = "") -> None:
-    rows = [each._asdict() for each in devices]
-    columns: Columns[Fields] = {
-        name.upper(): (name, patches.printable) for name in ("device", "outcome", "detail")
-    }
-    print_rows(options, rows, columns, document={"devices": rows}, empty=empty)
+    document = {"devices": list(map(device_fields, devices))}
+    print_rows(options, devices, _DEVICE_COLUMNS, device_fields, document=document, empty=empty)
 
 
 def counts_text(found: Rollout) -> str:

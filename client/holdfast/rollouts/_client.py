@@ -166,16 +166,18 @@ class Rollouts:
     ) -> AsyncIterator[RolloutDevice]:
         """Scans the fleet for the devices with these verdicts (such as "bad") or outcomes. Default: all."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
-        asked, state = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)], ""
+        state = (await self.get(name, timeout_s=timeout_s)).state
+        asked = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)]
         if asked != wanted:  # nodes up to 0.4.0 know only outcomes
-            state = (await self.get(name, timeout_s=timeout_s)).state
             asked += [each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT]
         while True:
             request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=asked, page=place)
             page = await self._call(request, timeout_s)
             for each in page.devices:
-                if each.outcome in wanted or (each.verdict or verdict_of(each.outcome, state)) in wanted:
-                    yield RolloutDevice(each.device, each.outcome, each.detail)
+                found = RolloutDevice(each.device, each.outcome, each.detail)
+                found.verdict = each.verdict or verdict_of(each.outcome, state)
+                if found.outcome in wanted or found.verdict in wanted:
+                    yield found
             if not (place := page.next):
                 return
 

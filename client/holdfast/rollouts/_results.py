@@ -49,12 +49,20 @@ class Rollout:
         return self.state in ENDS or self.state == "standing"
 
 
-class RolloutDevice(NamedTuple):
-    """A device and its outcome. detail: why it is not good."""
-
+class _DeviceTuple(NamedTuple):
     device: str
     outcome: str
     detail: str
+
+
+class RolloutDevice(_DeviceTuple):
+    """A device, its outcome, and in `detail` why it is not good.
+
+    Attributes:
+        verdict: good, bad, unknown, waiting or overridden. It is not an item, as programs unpack three.
+    """
+
+    verdict: str = ""
 
 
 def rollout_of(found: pb.Rollout) -> Rollout:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast.rollouts._results import rollout_of
+from holdfast.rollouts._results import RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast_cli.commands import Options
 from holdfast_cli.rollouts import showing
@@ -37,3 +37,21 @@ def test_the_status_says_what_happens_next(capsys, state, counts, text):
     showing.print_rollout(Options(), rollout_of(found))
 
     assert text in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("outcome", "detail", "verdict", "row"),
+    [
+        ("failed", "it reports 1 for a", "bad", "lamp bad it reports 1 for a"),
+        ("pending", "", "unknown", "lamp unknown pending"),
+    ],
+)
+def test_a_list_of_devices_shows_the_verdict_and_why(capsys, outcome, detail, verdict, row):
+    """Nodes up to 0.4.0 do not say why a device is unknown. A device still unpacks into three items."""
+    device = RolloutDevice("lamp", outcome, detail)
+    device.verdict = verdict
+
+    showing.print_devices(Options(), [device])
+
+    assert " ".join(capsys.readouterr().out.split()) == f"DEVICE VERDICT WHY {row}"
+    assert tuple(device) == ("lamp", outcome, detail)
