@@ -347,6 +347,11 @@ def cluster_options(function: Function) -> Function:
     return endpoints_option(output_option(function))
 
 
+def in_namespace(function: Function) -> Function:
+    """-n and `cluster_options`."""
+    return cluster_options(namespace_option(function))
+
+
 def dry_run_option(function: Function) -> Function:
     """--dry-run."""
     return click.option(

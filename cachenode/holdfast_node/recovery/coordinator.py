@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, TypeVar
 
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
@@ -23,6 +23,7 @@ from holdfast.types import Outcome as CallOutcome
 from holdfast_raft.platform.disk_errors import explain
 
 from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.gather_all import gather_all
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
@@ -80,7 +81,7 @@ class Coordinator:
         answers, asked = {me: self._survivor.survey()}, {me}
         addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
         while unasked := sorted(addresses.keys() - asked):
-            found = await _all(self._first_answer(node, addresses[node]) for node in unasked)
+            found = await gather_all(self._first_answer(node, addresses[node]) for node in unasked)
             answers |= {
                 node: survey for node, survey in zip(unasked, found, strict=True) if survey is not None
             }
@@ -151,7 +152,9 @@ class Coordinator:
         outcome = final.outcome
         _check(outcome, me)
         state, groups, revision = new_cluster(outcome, attempt, me)
-        await _all(self._take(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes)
+        await gather_all(
+            self._take(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes
+        )
 
         async def rebuild(node: int) -> None:
             for group, (_, source, _) in zip(groups, outcome.rebuilt, strict=True):
@@ -161,11 +164,11 @@ class Coordinator:
                     step.source = 0 if source is None else source.entry.group
                     await self._take(node, addresses, step)
 
-        await _all(rebuild(node) for node in nodes)
+        await gather_all(rebuild(node) for node in nodes)
         metadata = node_messages.encode(metadata_of(state, state.shard_map()))
         await _named(me, self._survivor.start_placement(attempt, state))
         finish = Step(kind=Step.KIND_FINISH, attempt=attempt, metadata=metadata)
-        await _all(self._take(node, addresses, finish) for node in nodes)
+        await gather_all(self._take(node, addresses, finish) for node in nodes)
         return final
 
     async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
@@ -187,7 +190,7 @@ class Coordinator:
         self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str], running: Container[int] = ()
     ) -> Surveyed:
         asked_ms, numbers = self._wall_ms(), list(nodes)
-        found = await _all(self._take(node, addresses, step) for node in numbers)
+        found = await gather_all(self._take(node, addresses, step) for node in numbers)
         return Surveyed(decide(dict(zip(numbers, found, strict=True)), running), asked_ms, addresses)
 
     async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
@@ -257,12 +260,3 @@ async def _named(node: int, work: Awaitable[T]) -> T:
         raise _refusal(f"node {node}: {problem.message}") from None
     except OSError as problem:
         raise _refusal(f"node {node}: {explain(problem)}") from None
-
-
-async def _all(work: Iterable[Awaitable[T]]) -> list[T]:
-    """Waits for all, also after a failure, which it then raises."""
-    results = await asyncio.gather(*work, return_exceptions=True)
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
-    return cast("list[T]", results)

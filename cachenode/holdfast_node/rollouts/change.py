@@ -151,7 +151,7 @@ class Change:
         if mark is None:
             marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
             return
-        held, before = layers.held_paths(document, mark), document.values("desired")
+        held = layers.held_paths(document, mark)
         desired, later = self.restored(document, mark)
         reported, kept = document.values("reported"), []
         has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
@@ -160,21 +160,20 @@ class Change:
             each.restored_ms and self.shared_path(marks.paths_of(each, Holder.LATER_ROLLOUT))
             for each in document.record.marks[:]
         )
-        restored = self._to_confirm(mark, held, desired) if has_it or has_other else []
+        changed = self._to_confirm(mark, held, desired)
+        restored = changed if has_it or has_other else []
         for field in marks.fields_of(mark):
             if field.holder != Holder.ROLLOUT:
                 kept.append(field)
             elif field.path not in held:
                 kept.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
-            elif _is_hidden(path := field.path[: field.depth], before, desired, reported):
-                kept.append(Field(path, field.depth, None, Holder.UNCONFIRMED))
-        for path, value, _ in restored:  # the report is from before the rollout, or has no such field
-            is_shown = patches.agrees(self.values.get(path), patches.at(reported, path))
-            if (value is None and not is_shown) or (
-                value is not None and _is_reported(reported, path, value)
-            ):
-                unconfirmed = marks.doubt(path)
-                kept += [] if unconfirmed in kept else [unconfirmed]
+        for path, value, _ in changed:  # the report is from before the rollout, or has no such field
+            if value is None:
+                is_doubtful = bool(restored) and not _is_reported(reported, path, self.values.get(path))
+            else:
+                is_doubtful = _is_reported(reported, path, value)
+            if is_doubtful and marks.doubt(path) not in kept:
+                kept.append(marks.doubt(path))
         if has_it or restored:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
@@ -213,13 +212,6 @@ def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
 
 def _is_reported(reported: Json, path: Path, value: Any) -> bool:
     return patches.agrees(value, patches.at(reported, path))
-
-
-def _is_hidden(path: Path, before: Json, after: Json, reported: Json) -> bool:
-    """Whether desired gets another value at the path, which a plain delta would not show."""
-    value = patches.at(after, path)
-    has_changed = value is not None and not patches.is_identical(patches.at(before, path), value)
-    return has_changed and patches.agrees(value, patches.at(reported, path))
 
 
 def _check_limits(desired: Json) -> None:

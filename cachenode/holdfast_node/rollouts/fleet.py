@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
@@ -14,10 +13,11 @@ from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.documents.store import Store, edited
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import RANK_MAX, Action, Outcome
-from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError, error
+from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node.gather_all import gather_all
 from holdfast_node.rollouts.change import Change, Draft, mark_id
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.records import Record, Records
@@ -51,7 +51,7 @@ async def documents(
     if plan.devices:
         for first in range(int.from_bytes(start), len(plan.devices), size):
             names = plan.devices[first : first + size]
-            for index, found in enumerate(await _all(_listed(store, name) for name in names), first):
+            for index, found in enumerate(await gather_all(_listed(store, name) for name in names), first):
                 yield index.to_bytes(INDEX_BYTES), found
         return
     while True:
@@ -73,15 +73,6 @@ async def _listed(store: Store, device: str) -> Document | None:
     return None
 
 
-async def _all(calls: Any) -> list[Any]:
-    """As `asyncio.gather`, but no call outlives it."""
-    results = await asyncio.gather(*calls, return_exceptions=True)
-    for each in results:
-        if isinstance(each, BaseException):
-            raise each
-    return results
-
-
 class Fleet:
     """For one call. Methods raise HoldfastError."""
 
@@ -93,10 +84,13 @@ class Fleet:
         self._rules = rules
         self._rivals: dict[int, bool] = {}
 
-    async def judgment(self, document: Document) -> Judgment | None:
-        """None: the rollout has nothing to do with the device."""
+    async def judgment(self, document: Document, *, must_prove: bool = False) -> Judgment | None:
+        """None: the rollout has nothing to do with the device.
+
+        must_prove: a device that already reports the values is UNCHANGED even before it is written.
+        """
         try:
-            return await self._judgment(document)
+            return await self._judgment(document, must_prove=must_prove)
         except InvalidError as problem:
             return Judgment(Outcome.REFUSED, problem.message)
         except HoldfastError as problem:
@@ -104,7 +98,7 @@ class Fleet:
                 raise
             return None
 
-    async def _judgment(self, document: Document) -> Judgment | None:
+    async def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
         mark = marks.find(document, change.id)
         if mark is not None and not mark.withdrawn:
@@ -119,33 +113,32 @@ class Fleet:
         if not change.selects(document):  # it may have left a standing rollout
             found = await self._judge(document, mark) if mark is not None and mark.restored else None
             return found if found and found.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
-        if self._is_active and change.may_refuse(document) and not (await self.draft(document)).fields:
-            return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
+        if self._is_active and (must_prove or change.may_refuse(document)):
+            found = await self.prospect(document)
+            if must_prove or found.outcome is Outcome.OVERRIDDEN:
+                return found
         return Judgment(Outcome.WAITING)
 
-    async def _judge(self, document: Document, mark: marks.Mark) -> Judgment:
+    async def prospect(self, document: Document) -> Judgment:
+        """For a selected device that does not have the change. Raises as `draft`."""
+        if not (draft := await self.draft(document)).fields:
+            return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
+        return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
+
+    async def _judge(self, document: Document, mark: marks.Mark) -> Judgment | None:
         run = await self._store.bridge_run() if document.record.connection.run else 0
         try:
             return Judge(self.change.plan, self.change.values, document, mark, run).judgment()
         except DAMAGE:
-            raise error(Reason.WRONG_TYPE, f"the document of {document.device!r} is damaged") from None
+            return None
 
     async def candidate(self, document: Document, rank_max: int) -> Judgment | None:
-        """As `judgment`, but None unless the device waits and has at most this rank. It judges no device."""
-        change, mark = self.change, marks.find(document, self.change.id)
-        has_it = mark is not None and not mark.withdrawn
-        if has_it or rank_of(document, self.began_ms) > rank_max or not change.selects(document):
+        """As `judgment`, but None unless the device waits and has at most this rank."""
+        mark = marks.find(document, self.change.id)
+        if (mark is not None and not mark.withdrawn) or rank_of(document, self.began_ms) > rank_max:
             return None
-        if rank_max <= RANK_MAX or change.may_refuse(document):
-            try:
-                draft = await self.draft(document)
-            except HoldfastError as problem:
-                if problem.reason not in (Reason.INVALID, Reason.WRONG_TYPE):
-                    raise
-                return None
-            if not draft.fields or (draft.is_unchanged and rank_max <= RANK_MAX):
-                return None
-        return Judgment(Outcome.WAITING)
+        found = await self.judgment(document, must_prove=rank_max <= RANK_MAX)
+        return found if found and found.outcome is Outcome.WAITING else None
 
     async def draft(self, document: Document) -> Draft:
         """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
@@ -172,7 +165,7 @@ class Fleet:
         response, written = pb.RolloutsStepResponse(), []
         for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
             part = devices[first : first + size]
-            written += await _all(self._write(device, step) for device in part)
+            written += await gather_all(self._write(device, step) for device in part)
         for document in written:
             if document is None:
                 response.given += 1  # an earlier attempt may have written it before it was deleted

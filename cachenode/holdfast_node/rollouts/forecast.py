@@ -57,15 +57,12 @@ async def _outcome(fleet: Fleet, rivals: list[Change], document: Document) -> Ou
         if rival.selects(document):
             raise overlap_error(rival.name, fleet.change.shared_path(rival.values) or (), document.device)
     try:
-        draft = await fleet.draft(document)
+        return (await fleet.prospect(document)).outcome
     except InvalidError as problem:
         if problem.field == "overlap":
             raise
         message = f"{problem.message} (for device {document.device!r}, and perhaps others)"
         raise error(Reason.INVALID, message, field=problem.field) from None
-    if not draft.fields:
-        return Outcome.OVERRIDDEN
-    return Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING
 
 
 def _contains_or_is_within(one: pb.RolloutPlan, other: pb.RolloutPlan) -> bool:

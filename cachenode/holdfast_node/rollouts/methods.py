@@ -13,7 +13,7 @@ from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, verdict_of
 from holdfast.errors import Reason, error
-from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
+from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node.rollouts import homes, plans
@@ -25,12 +25,6 @@ from holdfast_node.rollouts.records import Record, Records, new_record
 PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
 REQUEST_ID_BYTES_MAX: Final = 64
 _Change = pb.RolloutsChangeRequest
-
-
-def check_name(name: str) -> None:
-    if not NAMESPACE.match(name):
-        allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
-        raise invalid("name", f"{name[:200]!r} is not a valid rollout name: use {allowed}")
 
 
 class Methods:
@@ -119,11 +113,10 @@ class Methods:
                 why = f"another rollout has the name {request.name} now: look at it first"
                 raise error(Reason.CONDITION_FAILED, why, field="if_created_ms")
             goal, is_paused = _wanted(record, request.action)
-            is_stuck = record.state != "paused" and bool(await self._records.problem(record))
+            is_stuck = bool(await self._records.problem(record))
             is_new = (goal, is_paused) != (record.goal, record.job.paused)
-            if not (is_new or is_stuck or record.state == "undone"):
-                return pb.RolloutsChangeResponse(rollout=await self._shown(record))
-            if await self._records.change(record, goal, is_paused=is_paused):
+            must_write = is_new or is_stuck or record.state == "undone"
+            if not must_write or await self._records.change(record, goal, is_paused=is_paused):
                 return pb.RolloutsChangeResponse(rollout=await self._shown(record))
 
     async def survey(self, request: pb.RolloutsSurveyRequest) -> pb.RolloutsSurveyResponse:

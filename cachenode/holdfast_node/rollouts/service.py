@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
-from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast._shared.protocol.arguments import check_name, checked_namespace
 from holdfast.errors import InvalidError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import placement_pb2
@@ -25,7 +25,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
-from holdfast_node.rollouts.methods import Methods, check_name
+from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records, listed
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
@@ -62,7 +62,7 @@ class RolloutsService:
             return await self._list_all(request, call)
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         if method != "list":
-            check_name(request.name)
+            check_name(request.name, "name", "rollout name")
         if context.feature_level < ROLLOUTS_LEVEL:
             raise messages.invalid("method", "needs a finished upgrade: see `holdfast cluster upgrade`")
         if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet

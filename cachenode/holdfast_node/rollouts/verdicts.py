@@ -110,16 +110,17 @@ class Judge:
     def _soaking(self) -> Judgment:
         """After the first sign against it, a device has the deadline to come back for good."""
         trial = self._mark.trial
-        if not (trial.away or trial.signs):
+        if not (trial.away or trial.signs_ms):
             return Judgment(Outcome.TRYING, "its soak time is running")
         what = "has lost its connection" if trial.away else "has restarted or connected again"
-        detail, due_ms = f"it {what} during the soak time", trial.first_sign_ms + self._plan.deadline_ms
+        first_sign_ms = min(trial.signs_ms, default=0)
+        detail, due_ms = f"it {what} during the soak time", first_sign_ms + self._plan.deadline_ms
         if self._now_ms < due_ms or not (trial.away or trial.calm_ms > due_ms):
             return Judgment(Outcome.TRYING, detail)
         if trial.grave:
             return Judgment(Outcome.FAILED, detail)
         advice = "If it only sleeps, use --soak 0s with --heard-again"
-        return self._in_doubt(trial.first_sign_ms, f"{detail}. {advice}")
+        return self._in_doubt(first_sign_ms, f"{detail}. {advice}")
 
     def _unreceived(self) -> Judgment | None:
         """If the bridge may have sent the values to a device that was asleep."""

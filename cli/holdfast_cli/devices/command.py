@@ -16,8 +16,7 @@ from holdfast_cli.commands import (
     CommandError,
     Function,
     Options,
-    cluster_options,
-    namespace_option,
+    in_namespace,
     note,
     note_age,
     noun,
@@ -92,10 +91,6 @@ def register(root: click.Group) -> None:
         name = function.__name__.partition("_")[0]
         verb(group, name, _EXAMPLES[name])(function)
     transfer.register(group)
-
-
-def _in_namespace(function: Any) -> Any:
-    return cluster_options(namespace_option(function))
 
 
 def _patch_options(function: Function) -> Function:
@@ -185,7 +180,7 @@ def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced
 
 
 @click.argument("device")
-@_in_namespace
+@in_namespace
 def show(options: Options, device: str, namespace: str) -> None:
     """Shows a device's desired settings next to the values that it has reported.
 
@@ -239,7 +234,7 @@ def show(options: Options, device: str, namespace: str) -> None:
 @_if_revision
 @_if_version
 @wait_option
-@_in_namespace
+@in_namespace
 def set_fields(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
     paths: tuple[str, ...], labels: tuple[tuple[str, str], ...], wait: bool, namespace: str, **given: Any,
@@ -293,7 +288,7 @@ def _meant(patch: Fields | None, words: tuple[str, ...], before: Fields, *, lite
 @click.argument("paths", metavar="[PATH]...", nargs=-1)
 @click.option("--label", "labels", metavar="NAME", multiple=True, help="Delete a label. May be repeated.")
 @_if_revision
-@_in_namespace
+@in_namespace
 def unset(
     options: Options,
     device: str,
@@ -343,7 +338,7 @@ def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches
     metavar="POINT",
     help="The sync point that the previous sync printed. Default: get all settings.",
 )
-@_in_namespace
+@in_namespace
 def sync(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
     since: str | None, namespace: str,
@@ -376,7 +371,7 @@ def sync(
 @click.argument("device")
 @click.option("--section", type=click.Choice(showing.SECTIONS), help="Only changes to this section.")
 @click.option("--limit", type=click.IntRange(min=1), default=50, help="Maximum number of rows. Default: 50.")
-@_in_namespace
+@in_namespace
 def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
     """Shows who changed each field, when, and its old and new values.
 
@@ -407,7 +402,7 @@ def history(options: Options, device: str, section: str | None, limit: int, name
 @click.argument("device")
 @_if_revision
 @wait_option
-@_in_namespace
+@in_namespace
 def delete(options: Options, device: str, if_revision: int | None, wait: bool, namespace: str) -> None:
     """Deletes a device's document, and its row in a write-behind table.
 
@@ -425,7 +420,7 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
 
 @click.option("--file", type=_FILE, help="Set the schema from this file (- reads stdin).")
 @click.option("--remove", is_flag=True, help="Remove the schema, so that any settings are accepted again.")
-@_in_namespace
+@in_namespace
 def schema(options: Options, file: Path | None, remove: bool, namespace: str) -> None:
     """Prints or sets the JSON Schema for desired settings.
 

@@ -52,7 +52,7 @@ _PARTS = {
     ),
 }
 """Objects of such documents whose names a setting may have too."""
-_KINDS = {
+KINDS = {
     str: "text", bool: "true or false", int: "a number", float: "a number", list: "an array",
     dict: "an object",
 }  # fmt: skip
@@ -105,8 +105,8 @@ def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> I
     """Why a field of the patch may not be intended."""
     known = _known_levels(current, path)
     old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
-    if _KINDS[type(old)] != _KINDS[type(given)]:
-        yield f"{quoted(path[:known])} changes from {_KINDS[type(old)]} to {_KINDS[type(given)]}"
+    if KINDS[type(old)] != KINDS[type(given)]:
+        yield f"{quoted(path[:known])} changes from {KINDS[type(old)]} to {KINDS[type(given)]}"
     elif known < len(path):
         if advice := _right_spelling(path, current, may_be_new=True):
             yield f"{quoted(path)} is a new field; to change what the device has: {advice}"

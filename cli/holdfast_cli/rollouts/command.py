@@ -11,9 +11,8 @@ from holdfast._shared.rollouts import VERDICTS, Outcome
 
 from holdfast_cli.commands import (
     Options,
-    cluster_options,
     dry_run_option,
-    namespace_option,
+    in_namespace,
     note,
     noun,
     run,
@@ -69,10 +68,6 @@ def register(root: click.Group) -> None:
         verb(group, function.__name__, _EXAMPLES[function.__name__])(function)
 
 
-def _in_namespace(function: Any) -> Any:
-    return cluster_options(namespace_option(function))
-
-
 _wait = click.option(
     "--wait",
     is_flag=True,
@@ -121,7 +116,7 @@ _wait = click.option(
 )
 @_wait
 @dry_run_option
-@_in_namespace
+@in_namespace
 def start(
     options: Options, name: str, words: tuple[str, ...], file: Path | None, unset: tuple[str, ...],
     is_for_all: bool, selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
@@ -182,7 +177,7 @@ def _patch(
     help="List the devices that are now good, bad, unknown, waiting or overridden. May be repeated.",
 )
 @_wait
-@_in_namespace
+@in_namespace
 def status(options: Options, name: str | None, outcomes: tuple[str, ...], wait: bool, namespace: str) -> None:
     """Shows one rollout, or lists all rollouts of the namespace."""
     if name is None and (outcomes or wait):
@@ -199,21 +194,21 @@ def _change(options: Options, namespace: str, name: str, action: str) -> None:
 
 
 @click.argument("name")
-@_in_namespace
+@in_namespace
 def pause(options: Options, name: str, namespace: str) -> None:
     """Pauses a rollout until `resume`. Devices that were already written can still fetch the change."""
     _change(options, namespace, name, "pause")
 
 
 @click.argument("name")
-@_in_namespace
+@in_namespace
 def resume(options: Options, name: str, namespace: str) -> None:
     """Continues a paused rollout."""
     _change(options, namespace, name, "resume")
 
 
 @click.argument("name")
-@_in_namespace
+@in_namespace
 def abort(options: Options, name: str, namespace: str) -> None:
     """Ends a rollout, and takes its change back from the devices that have not fetched it.
 
@@ -223,7 +218,7 @@ def abort(options: Options, name: str, namespace: str) -> None:
 
 
 @click.argument("name")
-@_in_namespace
+@in_namespace
 def undo(options: Options, name: str, namespace: str) -> None:
     """Ends a rollout, restores each device's earlier values, and waits for the devices to confirm them.
 

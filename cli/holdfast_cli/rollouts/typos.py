@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import difflib
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError
@@ -18,10 +18,6 @@ if TYPE_CHECKING:
     from holdfast.devices import Device, Devices
 
 SAMPLE_DEVICES, SEARCH_S = 100, 5.0
-_TYPES: Final = {
-    bool: "true or false", int: "a number", float: "a number", str: "text", list: "an array",
-    dict: "an object",
-}  # fmt: skip
 
 
 async def warn(
@@ -58,14 +54,11 @@ def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
     for path, value in patches.fields(patch).items() if known else ():
         name = habits.quoted(path)
         values = [each for section in sections if (each := patches.at(section, path)) is not None]
+        kinds = [habits.KINDS[type(each)] for each in values]
         if not values:
             guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
             found.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
-        elif value is not None and _type(value) not in map(_type, values):
-            others = f"the devices have {_type(values[0])}, such as {showing.cell(values[0])}"
-            found.append(f"{name} gets {_type(value)}, but {others}")
+        elif value is not None and (kind := habits.KINDS[type(value)]) not in kinds:
+            others = f"the devices have {kinds[0]}, such as {showing.cell(values[0])}"
+            found.append(f"{name} gets {kind}, but {others}")
     return found
-
-
-def _type(value: Any) -> str:
-    return next(name for kind, name in _TYPES.items() if isinstance(value, kind))

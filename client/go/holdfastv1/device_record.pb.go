@@ -609,8 +609,9 @@ type DeviceRecord_Trial struct {
 	// The run of the bridge that sent the values, or that recorded the last event.
 	Run uint64 `protobuf:"fixed64,3,opt,name=run,proto3" json:"run,omitempty"`
 	// The deadline is measured from this time, if it is later than the fetch.
-	ReceivedMs  int64 `protobuf:"zigzag64,4,opt,name=received_ms,json=receivedMs,proto3" json:"received_ms,omitempty"`
-	FirstSignMs int64 `protobuf:"zigzag64,5,opt,name=first_sign_ms,json=firstSignMs,proto3" json:"first_sign_ms,omitempty"`
+	ReceivedMs int64 `protobuf:"zigzag64,4,opt,name=received_ms,json=receivedMs,proto3" json:"received_ms,omitempty"`
+	// When it went down or restarted, for the first two times.
+	SignsMs []int64 `protobuf:"zigzag64,5,rep,packed,name=signs_ms,json=signsMs,proto3" json:"signs_ms,omitempty"`
 	// The soak time is measured from this time, if it is later than the report.
 	CalmMs int64 `protobuf:"zigzag64,6,opt,name=calm_ms,json=calmMs,proto3" json:"calm_ms,omitempty"`
 	// It has lost its connection, and has not come back.
@@ -618,9 +619,7 @@ type DeviceRecord_Trial struct {
 	// It has disconnected against its habit, so each return counts as a restart.
 	Restarts bool `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// Sleep does not explain a sign.
-	Grave bool `protobuf:"varint,9,opt,name=grave,proto3" json:"grave,omitempty"`
-	// How many there were, up to 2.
-	Signs         uint32 `protobuf:"varint,10,opt,name=signs,proto3" json:"signs,omitempty"`
+	Grave         bool `protobuf:"varint,9,opt,name=grave,proto3" json:"grave,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -683,11 +682,11 @@ func (x *DeviceRecord_Trial) GetReceivedMs() int64 {
 	return 0
 }
 
-func (x *DeviceRecord_Trial) GetFirstSignMs() int64 {
+func (x *DeviceRecord_Trial) GetSignsMs() []int64 {
 	if x != nil {
-		return x.FirstSignMs
+		return x.SignsMs
 	}
-	return 0
+	return nil
 }
 
 func (x *DeviceRecord_Trial) GetCalmMs() int64 {
@@ -716,13 +715,6 @@ func (x *DeviceRecord_Trial) GetGrave() bool {
 		return x.Grave
 	}
 	return false
-}
-
-func (x *DeviceRecord_Trial) GetSigns() uint32 {
-	if x != nil {
-		return x.Signs
-	}
-	return 0
 }
 
 // From DeviceConnectionNote. Its times count from 1970.
@@ -832,7 +824,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc2\x0f\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xa9\x0f\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -887,20 +879,19 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"restoredMs\x125\n" +
 	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trialB\v\n" +
 	"\t_given_msB\r\n" +
-	"\v_fetched_ms\x1a\x86\x02\n" +
+	"\v_fetched_ms\x1a\xed\x01\n" +
 	"\x05Trial\x12\x17\n" +
 	"\asoak_ms\x18\x01 \x01(\x04R\x06soakMs\x12\x18\n" +
 	"\aunasked\x18\x02 \x01(\bR\aunasked\x12\x10\n" +
 	"\x03run\x18\x03 \x01(\x06R\x03run\x12\x1f\n" +
 	"\vreceived_ms\x18\x04 \x01(\x12R\n" +
-	"receivedMs\x12\"\n" +
-	"\rfirst_sign_ms\x18\x05 \x01(\x12R\vfirstSignMs\x12\x17\n" +
+	"receivedMs\x12\x19\n" +
+	"\bsigns_ms\x18\x05 \x03(\x12R\asignsMs\x12\x17\n" +
 	"\acalm_ms\x18\x06 \x01(\x12R\x06calmMs\x12\x12\n" +
 	"\x04away\x18\a \x01(\bR\x04away\x12\x1a\n" +
 	"\brestarts\x18\b \x01(\bR\brestarts\x12\x14\n" +
-	"\x05grave\x18\t \x01(\bR\x05grave\x12\x14\n" +
-	"\x05signs\x18\n" +
-	" \x01(\rR\x05signs\x1a\x87\x02\n" +
+	"\x05grave\x18\t \x01(\bR\x05graveJ\x04\b\n" +
+	"\x10\v\x1a\x87\x02\n" +
 	"\n" +
 	"Connection\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +

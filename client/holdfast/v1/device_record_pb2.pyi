@@ -197,12 +197,11 @@ class DeviceRecord(_message.Message):
         UNASKED_FIELD_NUMBER: _builtins.int
         RUN_FIELD_NUMBER: _builtins.int
         RECEIVED_MS_FIELD_NUMBER: _builtins.int
-        FIRST_SIGN_MS_FIELD_NUMBER: _builtins.int
+        SIGNS_MS_FIELD_NUMBER: _builtins.int
         CALM_MS_FIELD_NUMBER: _builtins.int
         AWAY_FIELD_NUMBER: _builtins.int
         RESTARTS_FIELD_NUMBER: _builtins.int
         GRAVE_FIELD_NUMBER: _builtins.int
-        SIGNS_FIELD_NUMBER: _builtins.int
         soak_ms: _builtins.int
         unasked: _builtins.bool
         """The device has not asked for the values, and was not heard since."""
@@ -210,7 +209,6 @@ class DeviceRecord(_message.Message):
         """The run of the bridge that sent the values, or that recorded the last event."""
         received_ms: _builtins.int
         """The deadline is measured from this time, if it is later than the fetch."""
-        first_sign_ms: _builtins.int
         calm_ms: _builtins.int
         """The soak time is measured from this time, if it is later than the report."""
         away: _builtins.bool
@@ -219,8 +217,10 @@ class DeviceRecord(_message.Message):
         """It has disconnected against its habit, so each return counts as a restart."""
         grave: _builtins.bool
         """Sleep does not explain a sign."""
-        signs: _builtins.int
-        """How many there were, up to 2."""
+        @_builtins.property
+        def signs_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """When it went down or restarted, for the first two times."""
+
         def __init__(
             self,
             *,
@@ -228,16 +228,15 @@ class DeviceRecord(_message.Message):
             unasked: _builtins.bool = ...,
             run: _builtins.int = ...,
             received_ms: _builtins.int = ...,
-            first_sign_ms: _builtins.int = ...,
+            signs_ms: _abc.Iterable[_builtins.int] | None = ...,
             calm_ms: _builtins.int = ...,
             away: _builtins.bool = ...,
             restarts: _builtins.bool = ...,
             grave: _builtins.bool = ...,
-            signs: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["away", b"away", "calm_ms", b"calm_ms", "first_sign_ms", b"first_sign_ms", "grave", b"grave", "received_ms", b"received_ms", "restarts", b"restarts", "run", b"run", "signs", b"signs", "soak_ms", b"soak_ms", "unasked", b"unasked"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["away", b"away", "calm_ms", b"calm_ms", "grave", b"grave", "received_ms", b"received_ms", "restarts", b"restarts", "run", b"run", "signs_ms", b"signs_ms", "soak_ms", b"soak_ms", "unasked", b"unasked"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,7 +18,7 @@ from holdfast._shared.documents.patches import Json
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.mqtt import records
-from holdfast_worker.mqtt.fetches import CLIENTS_KEPT, LOG_S, Fetches
+from holdfast_worker.mqtt.fetches import LOG_S, Fetches, keep
 from holdfast_worker.mqtt.records import Records
 
 
@@ -66,9 +66,8 @@ class Contacts:
 
     def doubt(self, thing: str, document: Document) -> None:
         """For a report that was stored without a contact."""
-        self._doubted[thing] = report = document.device, document.now_ms
-        if len(self._doubted) > CLIENTS_KEPT:
-            self._doubted.popitem(last=False)
+        report = document.device, document.now_ms
+        keep(self._doubted, thing, report)
         if self._fetches.is_connected(thing) is not None:
             self._tasks.create_task(self._ask_log(thing, report))
 

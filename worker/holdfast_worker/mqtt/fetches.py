@@ -95,7 +95,7 @@ class Fetches:
     def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
         if self.is_connected(thing):
             self._note_leaving(thing, Event.KIND_SILENT, has_timed_out=False)
-        _keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, patience_s))
+        keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, patience_s))
         self._presence.note_connection(thing, Event(kind=Event.KIND_CAME))
         if is_clean:
             asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
@@ -108,7 +108,7 @@ class Fetches:
         event = Event(kind=kind, brief=1000 * (monotonic() - before.at - silent_s) < BRIEF_MS)
         if has_timed_out and not event.brief:  # for a device that sleeps, no soak time would ever pass
             event.unnoticed_ms = 1000 * silent_s
-        _keep(self._log, thing, _Line(kind, monotonic()))
+        keep(self._log, thing, _Line(kind, monotonic()))
         self._presence.note_connection(thing, event)
 
     def note_arrival(self, thing: str) -> None:
@@ -123,7 +123,7 @@ class Fetches:
         if had_subscriber:
             self._unsubscribed.pop(device, None)
         else:
-            _keep(self._unsubscribed, device, None)
+            keep(self._unsubscribed, device, None)
 
     # ---- what it knows ----
 
@@ -152,7 +152,7 @@ class Fetches:
     def hold(self, device: str) -> None:
         """Its change is offered again when its thing returns, or sends anything."""
         thing = self._settings.thing_of(device)
-        _keep(self._held, thing, self._held.get(thing, set()) | {device})
+        keep(self._held, thing, self._held.get(thing, set()) | {device})
 
     def release(self, thing: str, but: str = "") -> None:
         """Offers the changes that are held for the thing. but: a device whose request has seen to that."""
@@ -197,7 +197,7 @@ def _kind_of_end(how: str) -> Event.Kind.ValueType:
     return Event.KIND_SILENT if "timeout" in how or "taken over" in how else Event.KIND_CLOSED
 
 
-def _keep(known: OrderedDict[str, Any], name: str, value: object) -> None:
+def keep(known: OrderedDict[str, Any], name: str, value: object) -> None:
     """Forgets the oldest of too many."""
     known[name] = value
     known.move_to_end(name)

@@ -1,5 +1,8 @@
 """Notes in the marks of a document what speaks against its device: lost connections and restarts.
 
+A trial is *offered* (`marks.may_have_missed`) until the device has received the values, and then *soaks*
+from `soak_start`. A lost connection makes it *away*, and the device's return starts the soak time over.
+
 Invariants:
 - Only what happens between the sending of the values and the end of their soak time is noted.
 - A device that may only have gone to sleep never gets a *grave* sign, and only a grave one makes it bad.
@@ -33,7 +36,7 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
     """Whether the device may be in a loop of restarts, and the bridge that has seen them is gone."""
     trial = mark.trial
     is_recent = age_ms < trial.calm_ms + trial.soak_ms + UNWATCHED_MS
-    return trial.signs >= LOOP_SIGNS and trial.run != run and is_recent
+    return len(trial.signs_ms) >= LOOP_SIGNS and trial.run != run and is_recent
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
@@ -89,9 +92,8 @@ def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: in
         trial.away = True
         trial.grave |= stays_connected or (event.kind == Event.KIND_CLOSED and not is_habit)
     trial.run = run
-    if is_sign and (is_confirmed or trial.grave):
-        trial.first_sign_ms = trial.first_sign_ms if trial.signs else at_ms
-        trial.signs = min(LOOP_SIGNS, trial.signs + 1)
+    if is_sign and (is_confirmed or trial.grave) and len(trial.signs_ms) < LOOP_SIGNS:
+        trial.signs_ms.append(at_ms)
 
 
 def note_return(record: DeviceRecord, now_ms: int) -> bool:

@@ -12,7 +12,7 @@ import msgspec
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATES, STATUSES, WORKERS
 from holdfast._shared.jobs.records import Job, Progress, Status, Worker
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast._shared.protocol.arguments import check_name, checked_namespace
 from holdfast.errors import InvalidError
 from holdfast.keys import NAMESPACE
 
@@ -152,10 +152,8 @@ def check(job: Job) -> None:
     checked_namespace(job.namespace)
     if job.namespace == JOBS_NAMESPACE:
         raise invalid("namespace", f"{JOBS_NAMESPACE} stores the jobs, and cannot have one")
-    for field, name in (("name", job.name), ("destination", job.destination or "none")):
-        if not NAMESPACE.match(name):
-            allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
-            raise invalid(field, f"{name[:200]!r} is not a valid name: use {allowed}")
+    check_name(job.name, "name")
+    check_name(job.destination or "none", "destination")
     settings = json.dumps(job.settings)
     if len(settings) > DEFINITION_BYTES_MAX:
         raise invalid("settings", f"have {len(settings)} bytes; the limit is {DEFINITION_BYTES_MAX}")

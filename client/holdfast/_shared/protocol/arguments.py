@@ -161,10 +161,15 @@ def check_addition(field: str, by: int, initial: int, minimum: int | None, maxim
 
 def checked_namespace(namespace: str) -> str:
     """The name of a namespace."""
-    if not NAMESPACE.match(text(namespace, "namespace")):
-        allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
-        raise invalid("namespace", f"{namespace!r} is not a valid name: use {allowed}")
+    check_name(text(namespace, "namespace"), "namespace")
     return namespace
+
+
+def check_name(name: str, field: str, what: str = "name") -> None:
+    """For a name with the syntax of a namespace's name."""
+    if not NAMESPACE.match(name):
+        allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
+        raise invalid(field, f"{name[:200]!r} is not a valid {what}: use {allowed}")
 
 
 def session_token(token: bytes) -> bytes:
