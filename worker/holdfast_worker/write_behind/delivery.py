@@ -30,7 +30,7 @@ from holdfast_worker.run import Run
 from holdfast_worker.write_behind.copies.comparing import pages_of
 from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Stage
 from holdfast_worker.write_behind.database.links import Name
-from holdfast_worker.write_behind.marks import Sweep, marks_of, refused, removed_at
+from holdfast_worker.write_behind.marks import Mark, Sweep, marks_of, removed_at
 from holdfast_worker.write_behind.order import RETRIED, Order
 from holdfast_worker.write_behind.peers import Peers
 from holdfast_worker.write_behind.position import Position
@@ -41,13 +41,10 @@ GAP_S: Final = 0.02
 FULL_ROWS: Final = 1000
 IDLE_S: Final = 1.0
 """After so long without a change, the job writes its notes once more, and then leaves the database alone."""
-SWEEP_S: Final = 30.0
-MARKS_MAX: Final = 100
-"""With more marks, the search for those that can go does not wait for SWEEP_S."""
+SWEEP_PAUSE: Final = 30
+"""The pause after a search for marks that can go is so many times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
-"""Between the tries of rows that are put off. A try may have been slow only because it met an outage."""
-SWEEP_SHARE, PUT_OFF_SHARE = 0.1, 0.3
-"""Of the job's time, at most, for that search, and for tries that store nothing."""
+"""Between these limits, the pause after a pass is twice as long as the pass."""
 DIFFERENCES_MAX: Final = 10
 RECOUNT_MS: Final = 10_000
 """A counter that gets the number of its row lives at least so long, or it could expire at each try."""
@@ -57,10 +54,10 @@ Store = Callable[[Sequence[Change], Mapping[bytes, Stage]], Awaitable[dict[bytes
 
 
 class Delivery:
-    """That of one claim. store: as `Storing.store`, and it saves the position.
+    """Works on the queue for as long as a claim holds. store: as `Storing.store`, but saves the position.
 
     Attributes:
-        turn: for the table.
+        turn: held by the task that uses the table.
         retried: how many of the rows that are set aside the last pass has stored, and left.
         has_scanned: set when `retried` is known.
         differences: the latest keys that have stayed though their rows differ, each with a column.
@@ -77,7 +74,7 @@ class Delivery:
         self.differences: dict[bytes, str] = {}
         self._has_work, self._is_idle = asyncio.Event(), False
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
-        self._knows_all = False  # of the rows that are put off
+        self._knows_all = False  # whether `order` has seen all rows that are put off
 
     # ---- pages ----
 
@@ -90,9 +87,7 @@ class Delivery:
             with outages_pass():
                 await self._invalidate(outdated)
                 break
-        if self._table.marks and (
-            marks := {each for each in marks_of(page.changes) & self._table.marks if each[0] not in reasons}
-        ):
+        if marks := self._table.marks & marks_of(each for each in page.changes if each.key not in reasons):
             with outages_pass():  # `follow` does not report when it has confirmed
                 await self._changes.confirm(page, reasons)
                 self._table.marks -= marks
@@ -125,7 +120,7 @@ class Delivery:
             removes = any(each.value is None or each.removed_at for each in changes)
             await self._peers.find_unclaimed(neighbours.reached(removes=removes))
         refusals = await self._store(changes, stages)
-        for change in (each for each in changes if each.key in refusals) if refusals else ():
+        for change in (each for each in changes if each.key in refusals):
             number = refusals[change.key].number
             if number is not None and await self._add_to_counter(change, number):
                 refusals[change.key] = _RECOUNTED
@@ -151,14 +146,14 @@ class Delivery:
         return True
 
     async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
-        """Before they are confirmed, since a later write of the key inherits them."""
+        """Records them before the refusal is confirmed, since a later write of the key inherits them."""
         marks = set()
         for change in _refused(changes, reasons):
             is_of_removal = change.value is None or OF_REMOVAL in reasons[change.key]
             if is_of_removal and self._table.mapping.only_updates:
                 continue  # no removal can pass
             if revision := removed_at(change) if is_of_removal else change.counted_at:
-                marks.add(refused(change.key, revision))
+                marks.add(Mark(change.key, revision).refused())
         if marks - self._table.marks:
             self._table.marks |= marks
             await self._store((), {})
@@ -166,7 +161,7 @@ class Delivery:
     # ---- keys that differ from their rows ----
 
     def _outdated(self, changes: Sequence[Change], reasons: Refusals) -> list[tuple[Change, str]]:
-        """Each with a column that differs; empty: the write is refused, which its reason reports."""
+        """Returns the changes whose rows differ, each with the column. A refused write names none."""
         found = self._table.differences
         for change in changes if self.differences else ():
             self.differences.pop(change.key, None)
@@ -174,7 +169,7 @@ class Delivery:
         return stored + [(each, "") for each in _refused(changes, reasons)]
 
     async def _invalidate(self, outdated: Sequence[tuple[Change, str]]) -> None:
-        """Only keys with a time to live, whose readers must already cope with a miss. The others stay."""
+        """Deletes the keys with a time to live, whose readers must already cope with a miss. Others stay."""
 
         async def stays(change: Change) -> bool:
             if not (change.value is not None and change.ttl_ms and self._table.holds_whole(change.value)):
@@ -196,7 +191,7 @@ class Delivery:
     # ---- rows that are set aside ----
 
     async def sweep_marks(self) -> None:
-        """Runs until it is cancelled."""
+        """Forgets the marks that no page can have again. It runs until it is cancelled."""
         while True:
             began = time.monotonic()
             with outages_pass():
@@ -205,18 +200,16 @@ class Delivery:
                     async for page in pages_of(self._client, self._consumer, refused=True):
                         self._sweep.saw(page.changes)
                     self._table.marks -= self._sweep.end_scan(page.complete_ms)
-            await asyncio.sleep(max(IDLE_S, (time.monotonic() - began) / SWEEP_SHARE))
-            while len(self._table.marks) < MARKS_MAX and time.monotonic() < began + SWEEP_S:  # noqa: ASYNC110
-                await asyncio.sleep(IDLE_S)
+            await asyncio.sleep(max(IDLE_S, SWEEP_PAUSE * (time.monotonic() - began)))
 
     async def retry_put_off(self) -> None:
         """Makes passes while changes arrive or are put off. It runs until it is cancelled."""
         while True:
             self._has_work.clear()
-            wasted_s, must_go_on = 0.0, True
+            began, must_go_on = time.monotonic(), True
             with outages_pass():
-                wasted_s, must_go_on = await self._pass()
-            await asyncio.sleep(min(max(PUT_OFF_S_MIN, wasted_s / PUT_OFF_SHARE), PUT_OFF_S_MAX))
+                must_go_on = await self._pass()
+            await asyncio.sleep(min(max(PUT_OFF_S_MIN, 2 * (time.monotonic() - began)), PUT_OFF_S_MAX))
             if must_go_on:
                 continue
             try:
@@ -228,20 +221,20 @@ class Delivery:
                 self._is_idle = True
                 await self._has_work.wait()
 
-    async def _pass(self) -> tuple[float, bool]:
-        """Returns the time of the tries that have stored nothing, and whether another pass is needed."""
-        wasted_s, row, neighbours = 0.0, self._table.position_row, self._table.neighbours
+    async def _pass(self) -> bool:
+        """Returns whether another pass is needed."""
+        row, neighbours = self._table.position_row, self._table.neighbours
         if self.order.is_waiting:
             await self._peers.find_unclaimed(neighbours.linked)
         began_ms, positions = await self.look_around()
         needed = self.order.needed({name: each.notes.tries for name, each in positions.items()})
         if await self._peers.ended(positions, needed):
-            return 0.0, True  # the next pass sees whether a new job has that table
+            return True  # the next pass sees whether a new job has that table
         others = await self._peers.tries(positions, needed, began_ms)
         self.order.begin_pass(neighbours.own, others, is_in_cycle=neighbours.is_in_cycle)
         if self.order.is_waiting or not self._knows_all:
             self._knows_all = False
-            wasted_s = await self._scan()
+            await self._scan()
             self._knows_all = True
         async with self.turn:
             row.notes = msgspec.structs.replace(row.notes, tries=self.order.end_pass(began_ms))
@@ -251,28 +244,27 @@ class Delivery:
         is_watched = any(
             self._peers.is_foreign(positions[name]) for name in neighbours.linked & positions.keys()
         )
-        return wasted_s, self.order.is_waiting or is_watched
+        return self.order.is_waiting or is_watched
 
     async def look_around(self) -> tuple[int, dict[Name, Position]]:
-        """As that of the table. Raises Unusable if this job is unsafe beside the others."""
+        """Calls `Table.look_around`. Raises Unusable if this job is unsafe beside the others."""
         async with self.turn:
             now_ms, positions = await self._storing.call(self._table.look_around)
         if self._table.mapping.accepts is not None:  # older jobs report the risk `cascades`
             await self._peers.check_cascades(positions)
         return now_ms, positions
 
-    async def _scan(self) -> float:
-        """Tries the rows that are put off. Returns the time of the tries that have stored nothing."""
-        start, stored, left, wasted_s = b"", 0, 0, 0.0
+    async def _scan(self) -> None:
+        """Tries the rows that are put off."""
+        start, stored, left = b"", 0, 0
         while True:
             async with self.turn:  # or a later write of a key could be stored between the take and the store
-                began = time.monotonic()
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
                 before = {each.key: each.refusal for each in page.changes}
                 reasons = {key: reason for key, reason in before.items() if not reason.startswith(NOT_YET)}
                 if tried := [each for each in page.changes if each.key not in reasons]:
                     retried = marks_of(each for each in tried if each.refusal == RETRIED)
-                    self._table.marks -= {(key, revision) for key, revision in retried if revision < 0}
+                    self._table.marks -= {mark.refused() for mark in retried}
                     refusals = await self._try(tried, stages := self.order.stages(tried))
                     reasons |= self.order.reasons(page, tried, stages, refusals)
                     await self._note_refused_marks(tried, reasons)
@@ -280,18 +272,15 @@ class Delivery:
                 if reasons != before:
                     await self._changes.confirm(page, reasons)
             stored, left = stored + len(before) - len(reasons), left + len(reasons)
-            if len(reasons) == len(before):
-                wasted_s += time.monotonic() - began
             if not (start := page.next):
                 self.retried = {"stored": stored, "refused": left}
                 self.has_scanned.set()
-                return wasted_s
+                return
 
 
 def _refused(changes: Sequence[Change], reasons: Refusals) -> list[Change]:
-    """Without those that are only put off."""
-    final = {key for key, reason in reasons.items() if not reason.startswith(NOT_YET)}
-    return [each for each in changes if each.key in final] if final else []
+    """Returns the changes that are refused for good, and not only put off."""
+    return [each for each in changes if each.key in reasons and not reasons[each.key].startswith(NOT_YET)]
 
 
 @contextlib.contextmanager

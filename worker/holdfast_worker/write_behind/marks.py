@@ -7,16 +7,20 @@ A later write also inherits a removal or an increment that was refused, which mu
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from holdfast.changes import Change
 
-Mark = tuple[bytes, int]
-"""A key, and `removed_at` or `counted_at`. See also `refused`."""
 
+class Mark(NamedTuple):
+    """A removal or a series of increments. revision: `Change.removed_at` or `Change.counted_at`."""
 
-def refused(key: bytes, revision: int) -> Mark:
-    """Records that the removal or the increments of this revision were refused."""
-    return key, -revision
+    key: bytes
+    revision: int
+
+    def refused(self) -> Mark:
+        """Records that it was refused, not applied. Position rows store pairs, so the sign tells that."""
+        return Mark(self.key, -abs(self.revision))
 
 
 def removed_at(change: Change) -> int:
@@ -24,10 +28,9 @@ def removed_at(change: Change) -> int:
 
 
 def marks_of(changes: Iterable[Change]) -> set[Mark]:
-    """All that these changes may have."""
-    marked = [each for each in changes if each.removed_at or each.counted_at or each.value is None]
-    found = {(each.key, at) for each in marked for at in (removed_at(each), each.counted_at) if at}
-    return found | {refused(*mark) for mark in found}
+    """Returns the marks of these changes, each both as applied and as refused."""
+    found = {Mark(each.key, at) for each in changes for at in (removed_at(each), each.counted_at) if at}
+    return found | {mark.refused() for mark in found}
 
 
 class Sweep:

@@ -27,7 +27,7 @@ _UNCOUNTED: Final = (
 
 
 class Neighbours:
-    """The tables around that of a job. Methods with a connection run in its transaction.
+    """Knows the tables that foreign keys link to a job's table. Methods run in the connection's transaction.
 
     Attributes:
         ended: the terms of positions whose jobs no longer exist.
@@ -49,7 +49,7 @@ class Neighbours:
         self, connection: sql.Connection, statements: Statements, keys: Sequence[Column],
         others: Sequence[Column], traits: Traits,
     ) -> None:  # fmt: skip
-        """Again whenever the schema has changed. others: the columns that a write sets. Raises Unusable."""
+        """Reads the schema, also after a change. others: the columns that a write sets. Raises Unusable."""
         links = self._dialect.links(connection)
         self._statements, self._keys, self._traits = statements, keys, traits
         self.own = own = self._dialect.schema, self._dialect.table
@@ -125,7 +125,7 @@ class Neighbours:
         return {row.key: refusal for row in self._statements.present(connection, fresh)}
 
     def holding(self) -> Refusal | None:
-        """For a removal that has just run, if it could have cascaded into a row that is not stored yet."""
+        """Returns why a removal is held after it has run. None: it cannot cascade into a job's table."""
         jobs = {*self._claimed, *self.unclaimed}
         tables = sorted({name[1] for name, _ in self._of_removal.events if name in jobs})
         if not tables or self._mapping.accepts is None:
@@ -179,7 +179,7 @@ class Neighbours:
         reason = f"would also {event.lower()} rows of table {name[1]}, which a job writes"
         if first in others:  # in this table, another transaction may just have added one of the given rows
             advice = "change the trigger, or give the job --accept spreading-triggers"
-            raise Rejected(Refusal(f"a trigger {reason}: {advice}", name == self.own))
+            raise Rejected(Refusal(f"a trigger {reason}: {advice}", may_be_order=name == self.own))
         if rows[0].renews:
             reason += ": move those; add children only after `wait`"
         elif not may_cascade:

@@ -69,14 +69,13 @@ class _Wait:
 
 
 class Order:
-    """That of one job. tried_ms: as in `Tries`; the job sets it."""
+    """Tracks the rows that one job has put off. The job sets `tried_ms`, which is as in `Tries`."""
 
     def __init__(self) -> None:
         self.tried_ms = 0
         self._waits: dict[bytes, _Wait] = {}
         self._own = Tries()
         self._others: Mapping[Name, Tries] = {}
-        self._times: dict[frozenset[Name], tuple[int, ...]] = {}
         self._passes: dict[int, tuple[int, int]] = {}
         self._quiet_ms, self._is_in_cycle = 0, False
         self._jobs: Mapping[Name, Tries] = {}  # with this one
@@ -86,12 +85,12 @@ class Order:
         return bool(self._waits)
 
     def needed(self, others: Mapping[Name, Tries]) -> set[Name]:
-        """Those that put-off rows wait for, also through each other."""
+        """Returns the tables that put-off rows wait for, directly or through other jobs."""
         return _closure({name for wait in self._waits.values() for name in wait.needs}, others)
 
     def begin_pass(self, name: Name, others: Mapping[Name, Tries], *, is_in_cycle: bool = False) -> None:
         """name: of this job's table. others: the other jobs of the database. See also `Neighbours`."""
-        self._others, self._times, self._is_in_cycle = others, {}, is_in_cycle
+        self._others, self._is_in_cycle = others, is_in_cycle
         self._jobs = {**others, name: self._own}
         for wait in self._waits.values():
             wait.is_tried = False
@@ -122,15 +121,16 @@ class Order:
         return self._own
 
     def stages(self, changes: Iterable[Change]) -> dict[bytes, Stage]:
-        """Of those that have had a try. Ask just before the next one."""
-        return {each.key: self._stage(each) for each in changes if each.refusal or each.key in self._waits}
+        """Returns the stages of the changes that were put off. Ask just before their next try."""
+        waits = {each.key: wait for each in changes if (wait := self._wait_of(each))}
+        times = {needs: self._times_of(needs) for needs in {wait.needs for wait in waits.values()}}
+        return {key: Stage(sum(it.before_ms < ms for ms in times[it.needs])) for key, it in waits.items()}
 
     def is_clear(self, change: Change) -> bool:
         """Whether the writes before its removal are stored or refused, in the jobs that it needs."""
-        wait = self._waits.get(change.key)
-        if wait is None or wait.revision != _revision(change):
+        if (wait := self._wait_of(change)) is None:
             # At its first try a removal passes only without a row. Then only a hidden write had children.
-            return not (wait or change.refusal or change.hides_write)
+            return not (change.key in self._waits or change.refusal or change.hides_write)
         times = [ms for job in self._needed_by(wait) for ms in (job.tried_ms, job.writing_ms)]
         return bool(wait.needs) and all(
             ms is None or wait.before_ms < ms for ms in (self._own.tried_ms, *times)
@@ -139,13 +139,9 @@ class Order:
     def _needed_by(self, wait: _Wait) -> list[Tries]:
         return [self._jobs[name] for name in wait.needs if name in self._jobs]
 
-    def _stage(self, change: Change) -> Stage:
+    def _wait_of(self, change: Change) -> _Wait | None:
         wait = self._waits.get(change.key)
-        if wait is None or wait.revision != _revision(change):
-            return Stage.FRESH
-        if wait.needs not in self._times:
-            self._times[wait.needs] = self._times_of(wait.needs)
-        return Stage(sum(wait.before_ms < time_ms for time_ms in self._times[wait.needs]))
+        return wait if wait and wait.revision == _revision(change) else None
 
     def _times_of(self, needs: frozenset[Name]) -> tuple[int, ...]:
         """For each stage after the first: the changes before this time have reached it."""
@@ -178,24 +174,27 @@ class Order:
                 continue
             stage = stages.get(key, Stage.FRESH)
             is_final = stage is Stage.FINAL and (wait is None or refusal.needs <= wait.needs)
-            is_write = change.value is not None
             if not (refusal.is_lock or refusal.is_held) and (is_final or not refusal.may_be_order):
-                is_orphan = is_write and refusal.needs and OF_REMOVAL not in refusal.reason
-                jobs = self._needed_by(wait) if wait and is_orphan else ()
-                is_outlived = any(wait and job.held_ms > wait.after_ms for job in jobs)
-                reasons[key] = OUTLIVED * is_outlived + refusal.reason
+                is_outlived = wait is not None and self._is_outlived(change, wait, refusal)
+                reasons[key] = OUTLIVED + refusal.reason if is_outlived else refusal.reason
                 continue
             if wait is None:
                 wait = _Wait(_revision(change), refusal, 0 if change.refusal else self.tried_ms)
             else:  # the time of its first page may be a little before the change
                 wait.before_ms = min(wait.before_ms, page.complete_ms)
-            if refusal.is_lock or Stage.FRESH in (stage, wait.stage) or refusal[1:] != wait.refusal[1:]:
+            has_new_cause = refusal._replace(reason=wait.refusal.reason) != wait.refusal
+            if refusal.is_lock or Stage.FRESH in (stage, wait.stage) or has_new_cause:
                 self._stir(wait)
             wait.refusal, wait.stage, wait.needs = refusal, stage, wait.needs | refusal.needs
-            wait.is_write = is_write and not (refusal.is_held and self._is_in_cycle)
+            wait.is_write = change.value is not None and not (refusal.is_held and self._is_in_cycle)
             wait.is_tried, wait.seen_ms = True, page.complete_ms
             self._waits[key], reasons[key] = wait, NOT_YET + refusal.reason
         return reasons
+
+    def _is_outlived(self, change: Change, wait: _Wait, refusal: Refusal) -> bool:
+        """Whether a write lacks its parent while a removal is held that may have come after it."""
+        is_orphan = change.value is not None and bool(refusal.needs) and OF_REMOVAL not in refusal.reason
+        return is_orphan and any(job.held_ms > wait.after_ms for job in self._needed_by(wait))
 
     def _stir(self, wait: _Wait) -> None:
         self._quiet_ms = min(self._quiet_ms, wait.after_ms)

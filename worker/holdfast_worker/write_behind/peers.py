@@ -20,7 +20,7 @@ from holdfast_worker.write_behind.settings import KIND
 
 
 class Peers:
-    """It passes to `neighbours` what it finds. Methods raise HoldfastError. destination: that of the job."""
+    """Tells `neighbours` what it finds about the jobs of a destination. Methods raise HoldfastError."""
 
     def __init__(self, client: Client, destination: str, neighbours: Neighbours) -> None:
         self._client, self._destination, self._neighbours = client, destination, neighbours
@@ -65,7 +65,7 @@ class Peers:
     async def tries(
         self, positions: Mapping[Name, Position], tables: set[Name], now_ms: int
     ) -> dict[Name, Tries]:
-        """Those of all jobs. An idle job reports none, so for these tables its empty queue speaks for it.
+        """Returns the reports of all jobs. For an idle job of these tables, its empty queue speaks.
 
         now_ms: the time of the database before this call.
         """
@@ -113,7 +113,7 @@ class Peers:
             )
 
     def advised(self, refusal: Refusal) -> Refusal:
-        """If it needs a job that may never report how far it is. The way out is first: nodes cut reasons."""
+        """Adds the way out if a needed job may never report. It comes first, because nodes cut reasons."""
         advice = [self._advice[name] for name in sorted(refusal.needs) if name in self._advice]
         return refusal._replace(reason=f"{advice[0]}; {refusal.reason}") if advice else refusal
 

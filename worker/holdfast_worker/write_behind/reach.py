@@ -73,7 +73,7 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         end = bisect_left(parts, span.end, key=START) if span.end else len(parts)
         parts[first:end] = [Part(start, *change(low, high)) for start, low, high in parts[first:end]]
         for at in reversed(range(max(first, 1), min(end + 1, len(parts)))):
-            if parts[at][1:] == parts[at - 1][1:]:
+            if (parts[at].low, parts[at].high) == (parts[at - 1].low, parts[at - 1].high):
                 del parts[at]
         if len(parts) > PARTS_MAX:
             pairs = zip(parts[::2], [*parts[1::2], parts[-1]], strict=False)

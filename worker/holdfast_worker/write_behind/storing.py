@@ -15,7 +15,7 @@ from holdfast.changes import Change
 
 from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
 from holdfast_worker.write_behind.database.statements import Row, Verb
-from holdfast_worker.write_behind.marks import refused
+from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
@@ -35,14 +35,15 @@ _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
 class Storing:
-    """One caller at a time. Methods raise Unusable. copy: see `Settings`.
+    """Turns changes into transactions, for one caller at a time. Methods raise Unusable.
 
     Attributes:
+        copy: see `Settings`.
         is_clear: whether no write from before the change's removal can still refer to its row.
     """
 
     def __init__(self, table: Table, copy: str) -> None:
-        self.table, self._copy = table, copy
+        self.table, self.copy = table, copy
         self.is_clear: Callable[[Change], bool] = lambda _: True
         self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
@@ -57,7 +58,7 @@ class Storing:
         if stages is None:
             stages = {each.key: Stage.FINAL for each in changes}
         refusals = await self._remove_old_rows(changes, stages)
-        rest = [each for each in changes if each.key not in refusals] if refusals else changes
+        rest = [each for each in changes if each.key not in refusals]
         await self._in_any_order(await self.call(partial(self._rows_of, rest, stages, refusals)), refusals)
         if held := self.table.neighbours.holding():
             removals = [each for each in rest if each.value is None and is_data(each)]
@@ -82,10 +83,10 @@ class Storing:
             await self.call(table.look_around)  # a job may be new
         held = table.neighbours.holding()
         for change in renewed:
-            key, _ = mark = change.key, change.removed_at
+            key, mark = change.key, Mark(change.key, change.removed_at)
             if mark in table.marks:
                 continue
-            if refused(*mark) in table.marks:
+            if mark.refused() in table.marks:
                 refusals[key] = _WAS_REFUSED
             elif not table.mapping.only_updates:
                 with contextlib.suppress(Misfit):
@@ -109,7 +110,7 @@ class Storing:
                 await self._isolate(rows, refusals)
 
     def _may_be_fill(self, change: Change) -> bool:
-        return change.copied and change.ttl_ms > 0 and self._copy != "overwrite"
+        return change.copied and change.ttl_ms > 0 and self.copy != "overwrite"
 
     async def _with_rows(self, keys: Sequence[bytes]) -> list[bytes]:
         rows = []
@@ -148,34 +149,33 @@ class Storing:
     def _rows_of(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], refusals: dict[bytes, Refusal]
     ) -> list[Row]:
-        """Removals come first: they may free a unique value."""
-        removals, rows, made = [], [], self.table.rows
-        fresh = Stage.FRESH
+        """Converts the changes, and adds those that do not fit the table to `refusals`."""
+        rows, made = [], self.table.rows
         for change in filter(is_data, changes):
-            key, value = change.key, change.value
+            key, value, stage = change.key, change.value, stages.get(change.key, Stage.FRESH)
             try:
                 if value is None and self.table.mapping.only_updates:
                     refusals[key] = _ONLY_UPDATES
                 elif value is None:
-                    removals.append(Row(key, "remove", made.key_cells(key), stages.get(key, fresh)))
+                    rows.append(Row(key, "remove", made.key_cells(key), stage))
                 elif value.startswith(RESERVED):
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
-                elif not change.copied or change.refusal or self._copy != "none":
+                elif not change.copied or change.refusal or self.copy != "none":
                     cells = made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0)
-                    row = Row(key, self._verb_of(change), cells, stages.get(key, fresh))
+                    row = Row(key, self._verb_of(change), cells, stage)
                     rows.append(self._counted(row, change) if change.counted_at else row)
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
             except Exception as problem:  # noqa: BLE001 - no value may hold up the others
                 refusals[key] = Refusal(f"the value cannot be read: {problem}")
-        return removals + rows
+        return sorted(rows, key=lambda row: row.verb != "remove")  # a removal may free a unique value
 
     def _counted(self, row: Row, change: Change) -> Row:
-        if (mark := (change.key, change.counted_at)) in self.table.marks:
+        if (mark := Mark(change.key, change.counted_at)) in self.table.marks:
             return row
-        if refused(*mark) in self.table.marks:
+        if mark.refused() in self.table.marks:
             raise Misfit("it includes an increment that was refused: put the right sum")
         return row._replace(
             before=self.table.rows.cells(row.key, str(change.counted_from).encode()), mark=mark

@@ -126,7 +126,7 @@ class Table:
         with self._naming_the_cause(), self._transaction() as connection:
             self._dialect.displace_others(connection)
             self.position_row.claim(connection, seen, job, term)
-        self.marks = set(self.position_row.marks)
+        self.marks = {Mark(*each) for each in self.position_row.marks}
 
     @property
     def position(self) -> int:
