@@ -360,6 +360,52 @@ def test_the_removal_of_a_parent_that_never_existed_costs_no_child(site):
     assert site.sql("SELECT * FROM tidy_p ORDER BY key") == [("a", "a"), ("child", "a")]
 
 
+def tree(site, name, action):
+    """Makes a paused job for a table that refers to itself. Its row `a` has something in the column `old`."""
+    link = f"REFERENCES {name} ON DELETE {action}"
+    site.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value TEXT {link}, old INT)")
+    site.sql(f"INSERT INTO {name} VALUES ('root', NULL, NULL), ('a', 'root', 1)")
+    site.run(f"write-behind create {name} -n {name} --table {name} --accept late-removals")
+    site.run(f"job pause {name} --wait 30s")
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "RESTRICT"])
+def test_a_child_that_is_written_after_its_parent_was_renewed_gets_the_new_row(site, action):
+    """The revisions of one shard show the order. The child's own earlier removal keeps its place too."""
+    with site.client(name := f"renewed_{action.lower()}") as client:
+        tree(site, name, action)
+        for key, parent in (("child", None), ("a", None), ("a", "root"), ("child", "a")):
+            client.put(key, parent) if parent else client.remove(key)
+        site.run(f"job resume {name}")
+        for key in ("a", "child"):
+            client.changes.wait(key)
+    rows = site.sql(f"SELECT * FROM {name} WHERE key <> 'root' ORDER BY key")
+    assert rows == [("a", "root", None), ("child", "a", None)]
+
+
+@pytest.mark.parametrize("name", ["queued", "put_off", "other_shard"])
+def test_a_child_that_is_written_before_the_removal_protects_its_parent(site, name):
+    """Also if it is not in the page, or has a higher revision from a shard that was merged since."""
+    with site.client(name) as client:
+        tree(site, name, "RESTRICT")
+        if name == "other_shard":
+            site.run(f"shard split {site.run(f'shard locate a -n {name}')['group']} --at b --wait")
+        for _ in range(9):
+            client.put("child", "a")
+        if name == "put_off":
+            client.changes.confirm(client.changes.take(f"write-behind.{name}"), {b"child": "not yet: locked"})
+        client.remove("a")
+        client.put("a", "root")
+        if name == "other_shard":
+            groups = (site.run(f"shard locate {key} -n {name}")["group"] for key in ("a", "child"))
+            site.run("shard merge {} {} --wait".format(*groups))
+        site.run(f"job resume {name}")
+        client.changes.wait("child")
+        with pytest.raises(HoldfastError, match="earlier removal"):
+            client.changes.wait("a")
+    assert site.sql(f"SELECT old FROM {name} WHERE key = 'a'") == [(1,)]
+
+
 def test_a_removal_waits_for_a_job_that_has_never_run_or_is_of_another_cluster(site):
     """The first has no position yet, but its queue has the move of a child. Each wait names its way out."""
     create = family(site, "early")

@@ -72,12 +72,12 @@ stop("delete", Comparison, "delete_older", after_one_deletion)
 stop("copy", Claim, "handle", before_confirmation)
 stop("end", Claim, "save", after_last_notes)
 
-async def try_late(self, changes, stages, original=Delivery._try):
+async def try_late(self, changes, *more, original=Delivery._try):
     if any(each.key == b"raced" and each.refusal == RETRIED for each in changes):
         pathlib.Path(HOME, "trying").touch()
         while (await self._changes.take(self._consumer, refused=True)).changes:
             await asyncio.sleep(0.01)
-    return await original(self, changes, stages)
+    return await original(self, changes, *more)
 
 Delivery._try = try_late
 """

@@ -14,7 +14,7 @@ from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
-from holdfast.shardmap import ShardMap
+from holdfast.shardmap import Shard, ShardMap
 from holdfast.types import Level
 from holdfast.v1.cache_pb2 import CompareAndSet
 
@@ -60,6 +60,14 @@ def cluster_of(client: Client) -> KnownCluster:
 def map_of(client: Client) -> ShardMap:
     """The shards of all namespaces, as the client knows them."""
     return client._backend.map
+
+
+async def present_shard(client: Client, key: bytes) -> Shard | None:
+    """Reads the key, and returns the shard that has answered. None: the client's map is outdated."""
+    await client.get(key, level=Level.LINEARIZABLE)
+    session = cast("Session", client._backend)
+    shard = session.map.locate(client.namespace, key)
+    return shard if shard and session.token.needed(*shard.span(), shard.group) else None
 
 
 def clock_ms(client: Client) -> float:

@@ -20,11 +20,13 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from holdfast._admin.clients import present_shard
 from holdfast._shared import retry
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals
 from holdfast.errors import ConditionFailedError, HoldfastError
+from holdfast.units import EVERYWHERE
 
 from holdfast_worker.run import Run
 from holdfast_worker.write_behind.copies.comparing import pages_of
@@ -45,12 +47,14 @@ SWEEP_PAUSE: Final = 30
 """The pause after a search for marks that can go is so many times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
 """Between these limits, the pause after a pass is twice as long as the pass."""
+DUE_MAX: Final = 16
+"""A page with more removals is not stored in its real order, which costs transactions for each of them."""
 DIFFERENCES_MAX: Final = 10
 RECOUNT_MS: Final = 10_000
 """A counter that gets the number of its row lives at least so long, or it could expire at each try."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
-Store = Callable[[Sequence[Change], Mapping[bytes, Stage]], Awaitable[dict[bytes, Refusal]]]
+Store = Callable[..., Awaitable[dict[bytes, Refusal]]]
 
 
 class Delivery:
@@ -105,7 +109,8 @@ class Delivery:
             changes = [change for page, _ in batch for change in page.changes]
             async with self.turn:
                 self._sweep.saw(changes)
-                refusals = await self._try(changes, stages := self.order.stages(changes))
+                due = [each for page, _ in batch for each in await self._due_removals(page)]
+                refusals = await self._try(changes, stages := self.order.stages(changes), due)
                 for page, stored in batch:
                     reasons = self.order.reasons(page, page.changes, stages, refusals)
                     await self._note_refused_marks(page.changes, reasons)
@@ -115,11 +120,35 @@ class Delivery:
             if len(changes) < FULL_ROWS and not any(page.next for page, _ in batch):
                 await asyncio.sleep(began + GAP_S - time.monotonic())
 
-    async def _try(self, changes: Sequence[Change], stages: Mapping[bytes, Stage]) -> dict[bytes, Refusal]:
+    async def _due_removals(self, page: ChangePage) -> list[Change]:
+        """Returns the page's removals, oldest first, if its revisions show all that must come before them."""
+        neighbours, removals = (
+            self._table.neighbours,
+            sorted(filter(removed_at, page.changes), key=removed_at),
+        )
+        is_whole = page.places == EVERYWHERE and not page.is_copy
+        if not (neighbours.is_in_cycle and is_whole and 0 < len(removals) <= DUE_MAX):
+            return []
+        await self._peers.find_unclaimed(neighbours.linked)
+        await self._storing.call(self._table.look_around)
+        if neighbours.referring_jobs() != {neighbours.own}:
+            return []
+        with contextlib.suppress(HoldfastError):  # then the order is not known
+            shard = await present_shard(self._client, removals[0].key)
+            aside = await self._changes.take(self._consumer, refused=True, limit=200)
+            has_put_off = any(it.value is not None and it.refusal.startswith(NOT_YET) for it in aside.changes)
+            # A shard that is newer than the queue may come from a merge, which mixes unrelated revisions.
+            if shard and shard.epoch < self._consumer.id and not (has_put_off or aside.next):
+                return removals
+        return []
+
+    async def _try(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
+    ) -> dict[bytes, Refusal]:
         if changes and (neighbours := self._table.neighbours).linked:
             removes = any(each.value is None or each.removed_at for each in changes)
             await self._peers.find_unclaimed(neighbours.reached(removes=removes))
-        refusals = await self._store(changes, stages)
+        refusals = await self._store(changes, stages, due)
         for change in (each for each in changes if each.key in refusals):
             number = refusals[change.key].number
             if number is not None and await self._add_to_counter(change, number):

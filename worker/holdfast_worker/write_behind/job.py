@@ -103,8 +103,10 @@ class WriteBehind:
         self._state.copied += len(page.changes) * page.is_copy
         return await self._delivery.hand_in(page)
 
-    async def _store(self, changes: Sequence[Change], stages: Mapping[bytes, Stage]) -> dict[bytes, Refusal]:
-        refusals = await self._storing.store(changes, stages)
+    async def _store(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
+    ) -> dict[bytes, Refusal]:
+        refusals = await self._storing.store(changes, stages, due)
         self._claim.note_stored(each.key for each in changes if each.key not in refusals)
         await self._claim.save()
         self._run.count(len(changes) - len(refusals))

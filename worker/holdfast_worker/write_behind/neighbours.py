@@ -124,10 +124,13 @@ class Neighbours:
         refusal = Refusal(f"the removal waits for earlier changes of {', '.join(sorted(jobs))}", True, tables)
         return {row.key: refusal for row in self._statements.present(connection, fresh)}
 
+    def referring_jobs(self) -> frozenset[Name]:
+        """Returns the tables of jobs that may refer to a removed row, as of the last call of `jobs`."""
+        return self._of_removal.tables & {*self._claimed, *self.unclaimed}
+
     def holding(self) -> Refusal | None:
         """Returns why a removal is held after it has run. None: it cannot cascade into a job's table."""
-        jobs = {*self._claimed, *self.unclaimed}
-        tables = sorted({name[1] for name, _ in self._of_removal.events if name in jobs})
+        tables = sorted({name[1] for name, _ in self._of_removal.events if name in self.referring_jobs()})
         if not tables or self._mapping.accepts is None:
             return None
         reason = f"the removal waits for earlier writes to table {', '.join(tables)}"

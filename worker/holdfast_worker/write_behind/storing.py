@@ -15,11 +15,12 @@ from holdfast.changes import Change
 
 from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
 from holdfast_worker.write_behind.database.statements import Row, Verb
-from holdfast_worker.write_behind.marks import Mark
+from holdfast_worker.write_behind.marks import Mark, removed_at
 from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
 T = TypeVar("T")
+IsClear = Callable[[Change], bool]
 
 SILENCE_S: Final = 30.0
 """For one transaction. The database's own limits are shorter, so this ends only calls that get no answer."""
@@ -44,34 +45,55 @@ class Storing:
 
     def __init__(self, table: Table, copy: str) -> None:
         self.table, self.copy = table, copy
-        self.is_clear: Callable[[Change], bool] = lambda _: True
+        self.is_clear: IsClear = lambda _: True
         self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
 
     async def store(
-        self, changes: Sequence[Change], stages: Mapping[bytes, Stage] | None = None
-    ) -> dict[bytes, Refusal]:
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage] | None = None,
+        due: Sequence[Change] = (),
+    ) -> dict[bytes, Refusal]:  # fmt: skip
         """Returns the changes that are refused. All others are in the database. No key may come twice.
 
         stages: of the keys that are not FRESH. None: no earlier change waits anywhere.
+        due: removals among the changes, oldest first, for which only the writes up to their revisions matter.
         """
         if stages is None:
             stages = {each.key: Stage.FINAL for each in changes}
-        refusals = await self._remove_old_rows(changes, stages)
+        for removal in due:
+            changes = await self._store_up_to(removal, changes)
+        return await self._store(changes, stages, self.is_clear)
+
+    async def _store_up_to(self, removal: Change, changes: Sequence[Change]) -> list[Change]:
+        """Runs a removal if all writes before it can be stored. Returns the changes that are left."""
+        writes = [each for each in changes if each.value is not None and each is not removal]
+        earlier = [each for each in writes if each.revision <= removed_at(removal)]
+        refusals = await self._store(earlier, {}, self.is_clear) if earlier else {}
+        stored, stages = {each.key for each in earlier} - refusals.keys(), {removal.key: Stage.TRIED}
+        if not refusals and removal.removed_at:  # its write keeps its own place
+            await self._remove_old_rows([removal], stages, lambda _: True)
+        elif not refusals and not await self._store([removal], stages, lambda _: True):
+            stored.add(removal.key)
+        return [each for each in changes if each.key not in stored]
+
+    async def _store(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], is_clear: IsClear
+    ) -> dict[bytes, Refusal]:
+        refusals = await self._remove_old_rows(changes, stages, is_clear)
         rest = [each for each in changes if each.key not in refusals]
         await self._in_any_order(await self.call(partial(self._rows_of, rest, stages, refusals)), refusals)
         if held := self.table.neighbours.holding():
             removals = [each for each in rest if each.value is None and is_data(each)]
-            refusals = {each.key: held for each in removals if not self.is_clear(each)} | refusals
+            refusals = {each.key: held for each in removals if not is_clear(each)} | refusals
         if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
             for key in await self._with_rows(fills):
                 del refusals[key]
         return refusals
 
     async def _remove_old_rows(
-        self, changes: Sequence[Change], stages: Mapping[bytes, Stage]
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], is_clear: IsClear
     ) -> dict[bytes, Refusal]:
-        """The removals before writes, in transactions of their own.
+        """Runs the removals that writes have replaced, in transactions of their own.
 
         So one holds also if its write is refused, and a deferred foreign key cannot hand the children of the
         old row to the new one.
@@ -92,7 +114,7 @@ class Storing:
                 with contextlib.suppress(Misfit):
                     stage = stages.get(key, Stage.FRESH)
                     row = Row(key, "remove", table.rows.key_cells(key), stage, renews=True)
-                    rows.append(row if held and not self.is_clear(change) else row._replace(mark=mark))
+                    rows.append(row if held and not is_clear(change) else row._replace(mark=mark))
             elif table.mapping.accepts is not None:
                 refusals[key] = _ONLY_UPDATES
         if rows:
