@@ -383,17 +383,15 @@ def test_a_child_that_is_written_after_its_parent_was_renewed_gets_the_new_row(s
     assert rows == [("a", "root", None), ("child", "a", None)]
 
 
-@pytest.mark.parametrize("name", ["queued", "put_off", "other_shard"])
+@pytest.mark.parametrize("name", ["queued", "other_shard"])
 def test_a_child_that_is_written_before_the_removal_protects_its_parent(site, name):
-    """Also if it is not in the page, or has a higher revision from a shard that was merged since."""
+    """Also if it has a higher revision from a shard that was merged since."""
     with site.client(name) as client:
         tree(site, name, "RESTRICT")
         if name == "other_shard":
             site.run(f"shard split {site.run(f'shard locate a -n {name}')['group']} --at b --wait")
         for _ in range(9):
             client.put("child", "a")
-        if name == "put_off":
-            client.changes.confirm(client.changes.take(f"write-behind.{name}"), {b"child": "not yet: locked"})
         client.remove("a")
         client.put("a", "root")
         if name == "other_shard":
@@ -725,6 +723,37 @@ def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
             await client.changes.wait("child", timeout_s=20)
 
     in_this_process(site, "late", act)
+
+
+def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
+    """The job has just started, and gets the removal before it has looked at the rows that are put off."""
+    site.sql("CREATE TABLE unseen (key TEXT PRIMARY KEY, value TEXT REFERENCES unseen, old INT)")
+    site.sql("INSERT INTO unseen VALUES ('root', NULL, NULL), ('a', 'root', 1)")
+
+    async def act(run):
+        client, job, has_page = run.client, write_behind.WriteBehind(run), asyncio.Event()
+        hand_in, retry_put_off = job._hand_in, job._delivery.retry_put_off
+
+        async def hand_in_first(page):
+            reasons = await hand_in(page)
+            has_page.set()
+            return reasons
+
+        async def retry_later():
+            await has_page.wait()
+            await retry_put_off()
+
+        job._hand_in, job._delivery.retry_put_off = hand_in_first, retry_later
+        await client.put("child", "a")
+        await client.changes.confirm(await client.changes.take(run.job.consumer), {b"child": "not yet: busy"})
+        await client.remove("a")
+        await client.put("a", "root")
+        async with running(job):
+            with pytest.raises(HoldfastError, match="earlier removal"):
+                await client.changes.wait("a", timeout_s=20)
+
+    in_this_process(site, "unseen", act)
+    assert site.sql("SELECT old FROM unseen WHERE key = 'a'") == [(1,)]
 
 
 def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
