@@ -99,20 +99,13 @@ class Statements:
         settings = ", ".join(f"{names[at]} = {cells[at]}" for at in range(count, len(names)))
         insert, update, delete = dialect.heads(self._table, ", ".join(names), ", ".join(cells), settings)
         insert += f" WHERE {self._is_spelled(cells)}"
-        conflict = f"ON CONFLICT ({', '.join(names[:count])})"
+        conflict = f"ON CONFLICT ({', '.join(names[:count])}) DO NOTHING"
         texts = {
-            "add": f"{insert} AND NOT {self._exists(self._equal)} {conflict} DO NOTHING",
+            "add": f"{insert} AND NOT {self._exists(self._equal)} {conflict}",
             "remove": f"{delete} WHERE {self._own}",
         }
         if settings:
             texts["update"] = f"{update} WHERE {self._own}"
-        if settings and not self.traits.interferes and self.fills_all:
-            texts["write"] = f"""
-                {insert} {conflict} DO UPDATE SET {", ".join(f"{it} = excluded.{it}" for it in names[count:])}
-                WHERE """ + " AND ".join(
-                f"{dialect.spelled(key, self._stored[at])} = {dialect.spelled(key, f'excluded.{names[at]}')}"
-                for at, key in enumerate(self._keys)
-            )
         return texts
 
     def check(self, connection: sql.Connection) -> None:
