@@ -194,6 +194,31 @@ def test_rows_that_wait_for_their_parents_take_no_transaction_each(database):
     assert database("SELECT position FROM holdfast_positions")[0][0] < 20
 
 
+@both
+def test_a_foreign_key_pairs_its_columns_in_their_declared_order(database):
+    """Otherwise a row whose parent exists would wait for it."""
+    database(
+        "CREATE TABLE parents (a int, b int, PRIMARY KEY (a, b))",
+        "INSERT INTO parents VALUES (1, 2)",
+        "CREATE TABLE t (key text PRIMARY KEY, x int, y int, FOREIGN KEY (y, x) REFERENCES parents)",
+    )
+    values = b'{"x": 2, "y": 1}', b'{"x": 3, "y": 3}'
+    page = [Change(EventKind.PUT, b"p/%d" % n, values[n % 2], 1) for n in range(200)]
+    database.run(database.worker(columns=["x,y"]).store(page, {each.key: Stage.FRESH for each in page}))
+    assert database("SELECT count(*) FROM t") == [(100,)]
+
+
+@sqlite
+def test_a_cascade_is_seen_however_its_foreign_key_spells_the_column(database):
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE)",
+        "CREATE TABLE leaf (key text PRIMARY KEY, value text REFERENCES T (VALUE) ON UPDATE CASCADE)",
+        "INSERT INTO t VALUES ('a', '1')",
+    )
+    database.store(database.worker("leaf"), {"c": "1"})
+    assert "of table leaf" in database.store(database.worker(accepts=()), {"a": "2"})["a"]
+
+
 # ---- the row itself ----
 
 

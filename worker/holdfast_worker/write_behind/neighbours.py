@@ -56,7 +56,7 @@ class Neighbours:
         self._of_removal = reach(links, own, None)
         self._of_write = reach(links, own, [each.name for each in others])
         self._parents = frozenset(link.parent for link in links if link.child == own)
-        self._visible_parents = self._dialect.parents(connection)
+        self._visible_parents = [link for link in links if link.child == own and link.is_visible]
         self.linked = self._parents | self._of_removal.tables | self._of_write.tables
         self.is_in_cycle = is_in_cycle(links, own)
         mapping = self._mapping
@@ -139,13 +139,13 @@ class Neighbours:
         if not self.doubts_parents:
             return refusals
         rows = [row for row in rows if row.verb not in ("remove", "find") and row.stage < Stage.FINAL]
-        for parent in self._visible_parents if len(rows) > FEW_ROWS else ():
-            waiting, what = rows, f"the row of table {parent.table[1]} that a foreign key needs"
+        for link in self._visible_parents if len(rows) > FEW_ROWS else ():
+            waiting, what = rows, f"the row of table {link.parent[1]} that a foreign key needs"
             for refusal in (
                 Refusal(f"another transaction keeps locked {what}", is_lock=True),
                 Refusal(f"{what} is missing", True, self.needs("write")),
             ):
-                waiting = self._statements.orphans(connection, waiting, parent, or_locked=refusal.is_lock)
+                waiting = self._statements.orphans(connection, waiting, link, or_locked=refusal.is_lock)
                 refusals |= {row.key: refusal for row in waiting}
             self.doubts_parents = bool(refusals)
         return refusals

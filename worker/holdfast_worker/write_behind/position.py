@@ -30,7 +30,7 @@ from holdfast_worker.write_behind.reach import Reach
 POSITIONS: Final = "holdfast_positions"
 _MOVED: Final = "the position row has changed: by another worker, or by a restore"
 Marks = tuple[tuple[bytes, int], ...]
-"""Those that a page may still have: see marks.py."""
+"""The applied marks that a page may still have: see marks.py."""
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -74,7 +74,7 @@ class Position(NamedTuple):
 
     @property
     def owner(self) -> str:
-        """For people."""
+        """Names the job and its cluster, for messages."""
         notes = self.notes
         if not notes.cluster:
             return f"job {self.job} of an unknown cluster"
@@ -109,7 +109,7 @@ def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]
 
 
 class PositionRow:
-    """That of one table. Methods with a connection run in its transaction, and raise Unusable.
+    """The position row of one table. Methods with a connection run in its transaction, and raise Unusable.
 
     Attributes:
         notes: what the next transaction writes. Any thread may replace them.
@@ -155,8 +155,9 @@ class PositionRow:
         self._write(connection, self.position, self.position + has_rows, self.marks)
 
     def set_marks(self, connection: sql.Connection, marks: Marks) -> None:
-        """Replaces them, in a transaction that has called `advance`."""
-        self._write(connection, self._written[0], self._written[0], marks)
+        """Replaces the marks, in a transaction that has called `advance`."""
+        position, _ = self._written
+        self._write(connection, position, position, marks)
 
     def committed(self) -> None:
         self.position, self.marks = self._written

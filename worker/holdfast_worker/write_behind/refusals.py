@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Final
 
 from holdfast._admin.jobs import POLL_S
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.retry import NOT_YET
-from holdfast.changes import Change, ChangePage
+from holdfast.changes import Change
 
 from holdfast_worker.procedures import ProcedureError, Tracker, UnfinishedError
+from holdfast_worker.write_behind.copies.comparing import pages_of
 from holdfast_worker.write_behind.order import OUTLIVED, RETRIED
 
 RETRY_S: Final = 300.0
@@ -19,9 +19,9 @@ RELEASE_S: Final = 30.0
 
 
 async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
-    """At most `limit`. Needs no worker."""
+    """Returns at most `limit` of the writes that are set aside. Needs no worker."""
     found: list[Change] = []
-    async for page in _pages(tracker, job):
+    async for page in pages_of(tracker.client_for(job), job.consumer, refused=True):
         found += page.changes
         if len(found) >= limit:
             break
@@ -47,8 +47,8 @@ async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
 
 
 async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
-    count = 0
-    async for page in _pages(tracker, job):
+    client, count = tracker.client_for(job), 0
+    async for page in pages_of(client, job.consumer, refused=True):
         kept = {
             each.key: each.refusal
             for each in page.changes
@@ -56,7 +56,7 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
             if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
         }
         if len(kept) < len(page.changes):
-            await tracker.client_for(job).changes.confirm(page, kept, discard=True)
+            await client.changes.confirm(page, kept, discard=True)
             count += len(page.changes) - len(kept)
         if keys:
             keys.difference_update(each.key for each in page.changes if each.key not in kept)
@@ -68,28 +68,22 @@ async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
     if job.paused:
         raise ProcedureError(f"job {job.path} is paused: run `holdfast job resume {job.path}` first")
     keys, retried = set[bytes](), set[bytes]()
-    async for page in _pages(tracker, job):
+    client = tracker.client_for(job)
+    async for page in pages_of(client, job.consumer, refused=True):
         kept = {each.key: each.refusal for each in page.changes}
         keys.update(kept)
         if again := [key for key, reason in kept.items() if not reason.startswith((NOT_YET, OUTLIVED))]:
-            await tracker.client_for(job).changes.confirm(page, kept | dict.fromkeys(again, RETRIED))
+            await client.changes.confirm(page, kept | dict.fromkeys(again, RETRIED))
             retried.update(again)
     await tracker.jobs.change(job)  # a job that starts looks for put-off writes
     clock = asyncio.get_running_loop().time
     deadline = clock() + RETRY_S
     while (entry := await tracker.settled(job)).phase == "running" and clock() < deadline:
-        left = [it async for page in _pages(tracker, job) for it in page.changes if it.key in keys]
+        pages = pages_of(client, job.consumer, refused=True)
+        left = [it async for page in pages for it in page.changes if it.key in keys]
         if not any(it.key in retried and it.refusal.startswith(NOT_YET) for it in left):
             return {"stored": len(keys) - len(left), "refused": len(left)}
         await asyncio.sleep(POLL_S)
     problem = await tracker.problem_of(entry)
     tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
     raise ProcedureError(f"some writes are still waiting to be retried: see `holdfast job show {job.path}`")
-
-
-async def _pages(tracker: Tracker, job: Job) -> AsyncIterator[ChangePage]:
-    changes, start = tracker.client_for(job).changes, b""
-    while True:
-        yield (page := await changes.take(job.consumer, start=start, refused=True))
-        if not (start := page.next):
-            return

@@ -13,7 +13,7 @@ from holdfast_worker.write_behind.mapping import Mapping
 
 KIND: Final = "write-behind"
 FORMAT: Final = 2
-"""Of jobs with settings that a worker of 0.3.0 would ignore."""
+"""The format of jobs with settings that a worker of 0.3.0 would ignore."""
 MARKS_LEVEL: Final = 5
 """The feature level from which changes have marks."""
 Revisions = tuple[tuple[bytes, int | None], ...]
@@ -56,7 +56,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         may_be_clone: the job comes from a backup, and its original may still exist.
         past: the term begins with a comparison of keys and rows. A first term decides that by the position.
         unclear: the side that wins where the comparison cannot decide. None: the job stops.
-        restored: of the images in the backup. `holdfast restore` adds it.
+        restored: the revisions of the images in the backup. `holdfast restore` adds it.
     """
 
     mapping: Mapping

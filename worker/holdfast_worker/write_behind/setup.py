@@ -208,7 +208,7 @@ def settings_of(job: Job) -> Settings:
 
 
 async def state_of(tracker: Tracker, job: Job) -> State:
-    """That of the job's present term."""
+    """The saved state of the job's present term."""
     state = msgspec.convert(await tracker.jobs.state(job), State)
     return state if state.term == settings_of(job).term else State()
 

@@ -47,7 +47,7 @@ class Table:
 
     Attributes:
         differences: the keys whose stored rows differ from their values, each with a column. Take them out.
-        marks: those that are applied. Take out the ones that no page will have again.
+        marks: the queue marks that are applied. Take out the ones that no page will have again.
         unsafe: the risks of a job that is older than their refusal.
     """
 
@@ -185,7 +185,7 @@ class Table:
 
     def _check_version(self, connection: sql.Connection) -> None:
         version = self._dialect.version(connection)
-        if version[0] != self._version[0]:
+        if version.columns != self._version.columns:
             raise Unusable(f"table {self.mapping.label} has changed")
         if version != self._version:
             self._version = version

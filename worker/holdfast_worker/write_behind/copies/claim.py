@@ -47,7 +47,7 @@ def undecided(run: Run, why: str) -> StoppedError:
 
 
 class Claim:
-    """That of one call of `work`. Call `make` first."""
+    """The hold that one call of `work` has on its table. Call `make` first."""
 
     def __init__(self, run: Run, settings: Settings, consumer: Consumer, storing: Storing) -> None:
         self._run, self._settings, self._consumer, self._storing = run, settings, consumer, storing
@@ -148,7 +148,7 @@ class Claim:
         )
 
     async def _mirror(self) -> side.Settings | None:
-        """Of the job that fences the source of this promoted mirror. None: it was deleted."""
+        """The settings of the job that fences this promoted mirror's source. None: it was deleted."""
         found = await Jobs(self._run.client).get(self._run.job.namespace, side.KIND)
         if found is None or found.job.kind != side.KIND:
             return None
@@ -189,7 +189,7 @@ class Claim:
         return is_related and self._is_of(reach, self._settings.incarnation)
 
     async def _ages(self, reach: Reach, position: int) -> Ages:
-        """position: of the table, when the former job ended."""
+        """position: the table's position when the former job ended."""
         settings, past, client = self._settings, self._settings.past, self._run.client
         is_same_queue = past is not None and past.consumer_id == settings.consumer_id and not past.restored
         is_whole, copies = reach.whole == settings.layout, settings.copy != "none"
@@ -222,7 +222,7 @@ class Claim:
         )  # fmt: skip
 
     async def _revisions(self) -> list[tuple[bytes, int | None]]:
-        """Of all shards, now."""
+        """Where each shard begins, and its present revision."""
         found: list[tuple[bytes, int | None]] = []
         async for page in pages_of(self._run.client, self._consumer, refused=True):
             found += [(span.start, revision) for span, revision in _spans(page)]
@@ -231,7 +231,7 @@ class Claim:
     async def _compare(self, before: Reach) -> None:
         run, state, settings = self._run, self.state, self._settings
         heir = Heir(settings.incarnation, settings.consumer_id, self._table.position)
-        if before.heir and before.heir[:2] != heir[:2]:
+        if before.heir and before.heir._replace(position=heir.position) != heir:
             before = Reach(term=before.term)
         heir = before.heir or heir
         await self._copy_again()

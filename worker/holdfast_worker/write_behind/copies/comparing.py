@@ -43,8 +43,8 @@ _DIFFERS: Final = "it differs from the table, and either may be newer"
 Verdict = Literal["store", "delete", "leave"]
 
 
-async def pages_of(client: Client, consumer: Consumer, *, refused: bool) -> AsyncIterator[ChangePage]:
-    """One round, which confirms nothing."""
+async def pages_of(client: Client, consumer: str | Consumer, *, refused: bool) -> AsyncIterator[ChangePage]:
+    """Reads the queue once, and confirms nothing."""
     start = b""
     while True:
         yield (page := await client.changes.take(consumer, start=start, refused=refused, limit=STEP_KEYS))
@@ -226,7 +226,7 @@ class Comparison:
         return len(keys) - len(missed)
 
     def to_store(self, changes: Sequence[Change]) -> tuple[Change, ...]:
-        """Those of a page that may reach the table."""
+        """The changes of a page that may reach the table."""
         return tuple(
             each._replace(copied=False)
             for each in changes

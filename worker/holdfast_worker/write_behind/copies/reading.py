@@ -17,7 +17,7 @@ from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
 Likeness = Literal["same", "other", "missing", "impossible"]
-"""Of the row of a change. A removal without a row is the same. impossible: no row can have the key."""
+"""How a row compares with a change. Removed and absent are the same. impossible: no row can have the key."""
 
 
 def position_of(table: Table) -> Position | None:

@@ -1,4 +1,5 @@
 """What a job needs from a database, and how it reports that a row or the table is at fault."""
+# ruff: noqa: B027 - a database that needs no such step inherits the empty method
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values.cells import Column
 
 OF_REMOVAL: Final = "the key's earlier removal must be stored or discarded first: "
@@ -39,7 +40,7 @@ class Refusal(NamedTuple):
         may_cascade: it will pass at Stage.SETTLED.
         is_lock: it may pass when another transaction has ended.
         is_held: its removal has run, and the row must stay away until earlier children are decided.
-        number: that of the row, without which the key's increments began.
+        number: the row's number, if the key's increments began without it.
     """
 
     reason: str
@@ -81,13 +82,20 @@ class Traits(NamedTuple):
     can_count: bool = True
 
 
+class Version(NamedTuple):
+    """`columns` changes with a table's columns, and `surroundings` with its traits or any foreign key."""
+
+    columns: object
+    surroundings: object
+
+
 class Dialect(abc.ABC):
     """One table in one kind of database. Methods with a connection run in its transaction.
 
     Attributes:
         TYPES: the SQL for each of `mapping.TYPES`.
         LOCKING: the clause by which a query locks its rows.
-        SHARING: that by which it skips the rows for which a foreign key would wait.
+        SHARING: the clause by which a query skips the rows for which a foreign key would wait.
         NOW_MS: the query for the time.
         WRITTEN: whether this transaction has written the row `stored`. Empty: `counting` tells that.
     """
@@ -103,7 +111,7 @@ class Dialect(abc.ABC):
         self.schema, self.table = schema, table
 
     def quoted(self, name: str) -> str:
-        """For `exec_driver_sql`."""
+        """Quotes a name for `exec_driver_sql`."""
         return self.engine.dialect.identifier_preparer.quote_identifier(name)
 
     def qualified(self, name: Name) -> str:
@@ -122,11 +130,8 @@ class Dialect(abc.ABC):
         """Whether the table exists. If so, `schema` and `table` become the database's own names."""
 
     @abc.abstractmethod
-    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
-        """Keeps the table as it is until the commit.
-
-        The first result changes whenever its columns do, the second whenever `traits` or `links` do.
-        """
+    def version(self, connection: sql.Connection) -> Version:
+        """Reads the version, and keeps the table as it is until the commit."""
 
     @abc.abstractmethod
     def columns(self, connection: sql.Connection) -> list[Column]: ...
@@ -136,14 +141,11 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def links(self, connection: sql.Connection) -> list[Link]:
-        """All of the database."""
-
-    @abc.abstractmethod
-    def parents(self, connection: sql.Connection) -> list[Parent]: ...
+        """All foreign keys of the database."""
 
     @abc.abstractmethod
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
-        """Those that may have such a table, and whether the worker may read it."""
+        """The schemas that may have such a table, and whether the worker may read it there."""
 
     # ---- SQL, in which a row's cells are given ----
 
@@ -151,9 +153,9 @@ class Dialect(abc.ABC):
     def given(self, at: int) -> str:
         """A cell as it is given."""
 
-    @abc.abstractmethod
     def cell(self, at: int, column: Column) -> str:
         """A cell as a value for its column."""
+        return f"CAST({self.given(at)} AS {column.cast})" if column.cast else self.given(at)
 
     @abc.abstractmethod
     def spelled(self, key: Column, value: str) -> str:
@@ -187,36 +189,33 @@ class Dialect(abc.ABC):
     ) -> AbstractContextManager[Counter[Event]]:
         """After the block, the counter shows to how many rows each has happened in it, by any cause.
 
-        keys: of this table, so that a row of it counts once if the database can tell.
+        keys: the key columns of this table, so that a row of it counts once if the database can tell.
         """
 
-    @abc.abstractmethod
     def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
-        """For the rest of the transaction."""
+        """Applies to the rest of the transaction, in a database that locks rows."""
 
     # ---- errors and the connection ----
 
     @abc.abstractmethod
     def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
-        """Of an error of the driver. None: no row is to blame. needs: in case a foreign key has failed."""
+        """Explains an error of the driver, unless no row is to blame. needs: for a failed foreign key."""
 
-    @abc.abstractmethod
-    def is_late(self, problem: Any) -> bool:
+    def is_late(self, _problem: Any) -> bool:
         """Whether an error of the driver means that a statement took too long."""
+        return False
 
-    @abc.abstractmethod
-    def is_lock(self, problem: Any) -> bool:
+    def is_lock(self, _problem: Any) -> bool:
         """Whether an error of the driver may mean that a row is locked."""
+        return False
 
     def cause(self, problem: Any) -> str:
         """An error of the driver in one line."""
         return " ".join(str(problem).split()) or type(problem).__name__
 
-    @abc.abstractmethod
     def displace_others(self, connection: sql.Connection) -> None:
         """Ends the transactions of earlier workers, which may be frozen, as far as that is possible."""
 
-    @abc.abstractmethod
     def check_commit(self) -> None:
         """Raises Unusable if the last commit may have missed the database."""
 

@@ -11,30 +11,24 @@ Event = tuple[Name, Literal["DELETE", "UPDATE", "INSERT"]]
 
 
 class Link(NamedTuple):
-    """A foreign key. Names of columns are in lower case.
+    """A foreign key.
 
     Attributes:
-        targets: the columns of the parent.
+        targets: the columns of the parent, in the order of `columns`.
         deletes: ON DELETE CASCADE.
         clears: ON DELETE SET NULL or SET DEFAULT.
         follows: any of the three ON UPDATE.
+        is_visible: the parent is another table, and the worker may see and lock all its rows.
     """
 
     child: Name
     parent: Name
-    columns: frozenset[str]
-    targets: frozenset[str]
+    columns: Sequence[str]
+    targets: Sequence[str]
     deletes: bool
     clears: bool
     follows: bool
-
-
-class Parent(NamedTuple):
-    """A foreign key to another table, whose rows the worker may see and lock. Names are as declared."""
-
-    table: Name
-    columns: Sequence[str]
-    targets: Sequence[str]
+    is_visible: bool
 
 
 class Reach(NamedTuple):
@@ -47,7 +41,7 @@ class Reach(NamedTuple):
 def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fills_all: bool) -> set[Name]:
     """The tables whose removals cascade into this one, and may give other rows if they run after a write.
 
-    columns: those that a write sets. fills_all: a write gives the same row as a deletion and an insertion.
+    columns: what a write sets. fills_all: a write gives the same row as a deletion and an insertion.
 
     A write can take a row away from a parent whose removal is still queued. The row then keeps its other
     columns and its children. If the table refers to itself, its new rows cannot wait for such a removal.
@@ -55,12 +49,12 @@ def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fil
     tables = {link.parent for link in links}
     if fills_all and table not in tables:
         return set()
-    written, in_cycle = frozenset(map(str.lower, columns)), is_in_cycle(links, table)
+    written, in_cycle = frozenset(columns), is_in_cycle(links, table)
     found = {
         link.parent
         for link in links
         if link.child == table
-        and ((link.deletes and link.columns & written) or (in_cycle and (link.deletes or link.clears)))
+        and ((link.deletes and written & set(link.columns)) or (in_cycle and (link.deletes or link.clears)))
     }
     while more := {link.parent for link in links if link.deletes and link.child in found} - found:
         found |= more
@@ -73,13 +67,13 @@ def is_in_cycle(links: Sequence[Link], table: Name) -> bool:
 
 
 def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
-    """Of an update of these columns. None: of a deletion."""
+    """What an update of these columns reaches, or a deletion if `columns` is None."""
     tables: set[Name] = set()
     events: set[Event] = set()
-    steps = [(table, None if columns is None else frozenset(map(str.lower, columns)))]
+    steps = [(table, None if columns is None else frozenset(columns))]
     for parent, changed in steps:  # it grows during the loop
         for link in links:
-            if link.parent != parent or (changed is not None and not changed & link.targets):
+            if link.parent != parent or (changed is not None and changed.isdisjoint(link.targets)):
                 continue
             tables.add(link.child)
             deletes = changed is None and link.deletes
@@ -87,6 +81,6 @@ def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> 
                 events.add((link.child, "DELETE"))  # an update may move a row to another partition
                 if not deletes:
                     events.add((link.child, "UPDATE"))
-                if (step := (link.child, None if deletes else link.columns)) not in steps:
+                if (step := (link.child, None if deletes else frozenset(link.columns))) not in steps:
                     steps.append(step)
     return Reach(frozenset(tables), frozenset(events))

@@ -18,8 +18,8 @@ from typing import Any, ClassVar, Final
 import msgspec
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable
-from holdfast_worker.write_behind.database.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable, Version
+from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values import column_types
 from holdfast_worker.write_behind.values.cells import Column
 
@@ -92,25 +92,19 @@ _LINKS: Final = """
             JOIN pg_class c ON c.oid = whole WHERE relispartition
     )
     SELECT DISTINCT cn.nspname, c.relname, pn.nspname, p.relname,
-        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY(conkey)),
-        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = confrelid AND attnum = ANY(confkey)),
-        confdeltype = 'c', confdeltype IN ('n', 'd'), confupdtype IN ('c', 'n', 'd')
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY(conkey)
+            ORDER BY array_position(conkey, attnum)),
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = confrelid AND attnum = ANY(confkey)
+            ORDER BY array_position(confkey, attnum)),
+        confdeltype = 'c', confdeltype IN ('n', 'd'), confupdtype IN ('c', 'n', 'd'),
+        conrelid = c.oid AND confrelid = p.oid AND c.oid <> p.oid AND NOT p.relispartition
+            AND NOT row_security_active(p.oid) AND has_schema_privilege(pn.oid, 'USAGE')
+            AND has_table_privilege(p.oid, 'SELECT') AND has_table_privilege(p.oid, 'UPDATE')
     FROM pg_constraint
         JOIN wholes cw ON cw.part = conrelid JOIN pg_class c ON c.oid = cw.whole
         JOIN wholes pw ON pw.part = confrelid JOIN pg_class p ON p.oid = pw.whole
         JOIN pg_namespace cn ON cn.oid = c.relnamespace JOIN pg_namespace pn ON pn.oid = p.relnamespace
     WHERE contype = 'f'
-"""
-_PARENTS: Final = """
-    SELECT nspname, relname, array_agg(own.attname), array_agg(target.attname)
-    FROM pg_constraint k JOIN pg_class c ON c.oid = confrelid JOIN pg_namespace n ON n.oid = relnamespace
-        CROSS JOIN unnest(conkey, confkey) AS pair(own, target)
-        JOIN pg_attribute own ON own.attrelid = conrelid AND own.attnum = pair.own
-        JOIN pg_attribute target ON target.attrelid = confrelid AND target.attnum = pair.target
-    WHERE conrelid = %s AND confrelid <> conrelid AND NOT relispartition AND NOT row_security_active(c.oid)
-        AND has_schema_privilege(n.oid, 'USAGE')
-        AND has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'UPDATE')
-    GROUP BY k.oid, nspname, relname
 """
 _SCHEMAS: Final = """
     SELECT nspname, has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
@@ -136,6 +130,8 @@ _CODES_OF_ROWS: Final = ("21", "22", "23", "44", "54", "P0", "42601", "XX000")
 _CODES_WITH_THE_ROW: Final = ("23502", "23514")
 _CODES_OF_LINKS: Final = ("23001", "23503")
 _CODES_OF_ORDER: Final = (*_CODES_OF_LINKS, "23505", "23P01")
+# A lock timeout, a deadlock, and a row that has moved to another partition.
+_CODES_OF_LOCKS: Final = ("55P03", "40P01", "40001")
 # RAISE in a trigger may have any code, and row-level security has that of a missing privilege.
 _SOURCES_OF_ROWS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
 
@@ -185,10 +181,10 @@ class Postgresql(Dialect):
                 return True
         return False
 
-    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
+    def version(self, connection: sql.Connection) -> Version:
         connection.exec_driver_sql(f"LOCK TABLE ONLY {self.name} IN ROW EXCLUSIVE MODE")
         found = connection.exec_driver_sql(_VERSION, {"name": self._name_as_value, "table": self._oid}).one()
-        return found[0], found[1]
+        return Version(*found)
 
     def columns(self, connection: sql.Connection) -> list[Column]:
         columns = column_types.of_postgresql(connection, self._oid)
@@ -201,28 +197,32 @@ class Postgresql(Dialect):
 
     def links(self, connection: sql.Connection) -> list[Link]:
         return [
-            Link((row[0], row[1]), (row[2], row[3]), _lower(row[4]), _lower(row[5]), *row[6:])
-            for row in connection.exec_driver_sql(_LINKS)
+            Link((child_schema, child), (parent_schema, parent), *details)
+            for child_schema, child, parent_schema, parent, *details in connection.exec_driver_sql(_LINKS)
         ]
 
-    def parents(self, connection: sql.Connection) -> list[Parent]:
-        found = connection.exec_driver_sql(_PARENTS, (self._oid,))
-        return [Parent((row[0], row[1]), row[2], row[3]) for row in found]
-
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
-        return [(row[0], row[1]) for row in connection.exec_driver_sql(_SCHEMAS, (table,))]
+        return [(schema, may_read) for schema, may_read in connection.exec_driver_sql(_SCHEMAS, (table,))]
 
     def given(self, at: int) -> str:
         return f"given.cells ->> {at}"
 
-    def cell(self, at: int, column: Column) -> str:
-        return f"CAST({self.given(at)} AS {column.cast})"
-
     def spelled(self, key: Column, value: str) -> str:
-        return column_types.spelled(key, value)
+        if key.kind == "bytes":
+            return f"(chr(92) || 'x' || encode({value}, 'hex'))"
+        if key.is_key_part and key.kind.startswith("timestamp"):
+            zone, ending = (" AT TIME ZONE 'UTC'", "Z") if key.kind == "timestamptz" else ("", "")
+            text = f"""replace(to_char({value}{zone}, 'YYYY-MM-DD"T"HH24:MI:SS.US{ending}'), '.000000', '')"""
+        elif key.kind in ("decimal", "money") and key.size is not None:
+            text = f"CAST(round(CAST({value} AS numeric), {key.size}) AS text)"
+        elif key.kind in ("other", "interval"):
+            text = f"concat(CAST({value} AS {key.declared}))"
+        else:  # a cast changes inet
+            text = f"concat({value})" if key.kind == "exact" else f"CAST({value} AS text)"
+        return f'{text} COLLATE "C"'
 
     def same(self, column: Column, stored: str, cell: str) -> str:
-        """As JSON, because not every type has an equality."""
+        """Compares them as JSON, because not every type has an equality."""
         return f"to_jsonb({stored}) IS NOT DISTINCT FROM to_jsonb(CAST({cell} AS {column.declared}))"
 
     def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:
@@ -255,7 +255,7 @@ class Postgresql(Dialect):
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], _keys: Sequence[Column]
     ) -> Iterator[Counter[Event]]:
-        """By the statistics of the session, which are exact, and are not reset during a transaction."""
+        """Reads the statistics of the session, which are exact, and are not reset during a transaction."""
         rows = [(*name, event) for name, event in events]
         before = dict(self.select(connection, rows, "true", _COUNT))
         counts: Counter[Event] = Counter()
@@ -279,11 +279,7 @@ class Postgresql(Dialect):
         return bool(problem.sqlstate == "57014")
 
     def is_lock(self, problem: Any) -> bool:
-        return problem.sqlstate in (
-            "55P03",
-            "40P01",
-            "40001",
-        )  # the last: a row has moved to another partition
+        return problem.sqlstate in _CODES_OF_LOCKS
 
     def cause(self, problem: Any) -> str:
         if self.is_lock(problem):
@@ -297,13 +293,6 @@ class Postgresql(Dialect):
         with contextlib.suppress(sql.exc.ProgrammingError), connection.begin_nested():  # it may be forbidden
             connection.exec_driver_sql(_DISPLACE, (self._application,))
 
-    def check_commit(self) -> None:
-        """The server has confirmed it."""
-
     def interrupt(self, connection: Any) -> None:
         with socket.socket(fileno=os.dup(connection.fileno())) as channel:
             channel.shutdown(socket.SHUT_RDWR)
-
-
-def _lower(names: Sequence[str]) -> frozenset[str]:
-    return frozenset(map(str.lower, names))

@@ -46,14 +46,14 @@ def _of_column(
     for key, row in rows.items():
         if at in row.missing and not column.is_computed:
             expected[key] = [*row[:at], column.default, *row[at + 1 :]]
-        elif any(each[0] == at for each in row.defaults):
+        elif any(default.at == at for default in row.defaults):
             expected[key] = list(row)
     keys = list(expected)
     for index, stored in statements.other_values(connection, list(expected.values()), at):
         row = rows[key := keys[index]]
         if at in row.missing:
             yield key, (_UNLOADED if row.is_loaded else _ABSENT) % ".".join(row.missing[at])
-        for _, field, inside in (each for each in row.defaults if each[0] == at):
+        for _, field, inside in (default for default in row.defaults if default.at == at):
             if column.is_computed and statements.traits.interferes and not inside:
                 row.missing[at] = field  # a trigger has set it since the load, as it does a timestamp
             elif not _keeps(_part(row[at], inside), _part(stored, inside)):

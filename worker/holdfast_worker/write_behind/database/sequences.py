@@ -33,7 +33,7 @@ _ADVANCE: Final = """
 
 
 class Sequences:
-    """Those of the columns that a job fills. unsafe: a sentence for each that the worker may not advance."""
+    """The sequences of the job's columns. unsafe: a sentence for each that the worker may not advance."""
 
     def __init__(self, connection: sql.Connection, columns: Sequence[Column]) -> None:
         self._sequences: dict[int, int] = {}

@@ -15,29 +15,23 @@ from typing import Any, ClassVar, Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable
-from holdfast_worker.write_behind.database.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable, Version
+from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values import column_types
 from holdfast_worker.write_behind.values.cells import Column
 
+# A foreign key may spell the columns of its parent in another case, or leave them to the primary key.
 _LINKS: Final = """
-    SELECT child.name, parent.name, json_group_array(link."from"), json_group_array(
-        coalesce(link."to", (SELECT name FROM pragma_table_info(parent.name) WHERE pk = link.seq + 1), '')),
-        on_delete = 'CASCADE', on_delete LIKE 'SET %', on_update = 'CASCADE' OR on_update LIKE 'SET %'
+    SELECT child.name, parent.name, json_group_array(link."from"), json_group_array(coalesce(
+        (SELECT name FROM pragma_table_info(parent.name)
+            WHERE coalesce(name = link."to" COLLATE NOCASE, pk = link.seq + 1)), link."to", '')),
+        on_delete = 'CASCADE', on_delete LIKE 'SET %', on_update = 'CASCADE' OR on_update LIKE 'SET %',
+        child.name <> parent.name
     FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS link, sqlite_master AS parent
     WHERE child.type = 'table' AND parent.type = 'table' AND parent.name = link."table" COLLATE NOCASE
     GROUP BY child.name, link.id
 """
-_EXPOSED: Final = """
-    SELECT name FROM sqlite_master AS own WHERE type = 'table' AND (
-        name GLOB '*[^0-9A-Za-z_]*' OR sql LIKE '%REFERENCES%'
-        OR instr((SELECT lower(group_concat(sql)) FROM sqlite_master WHERE type = 'trigger'), lower(name)))
-"""
-"""The tables that a foreign key or a trigger may reach."""
 _SOFT_DELETE: Final = re.compile(r"(?is)\bDELETE\s+ON\b.*\bUPDATE\s.*\bRAISE\s*\(\s*IGNORE")
-_NAME_OR_CELL: Final = re.compile(r'"[^"]*"|\?(\d+)')
-_CELLS_MAX: Final = 999
-"""In a query, unless one row has more."""
 _ERRORS_OF_ROWS: Final = ("malformed JSON", "integer overflow")  # from checks, triggers, generated columns
 
 
@@ -90,10 +84,10 @@ class Sqlite(Dialect):
                 raise Unusable(f"{self.table} is a view: name a table")
         return found is not None
 
-    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
+    def version(self, connection: sql.Connection) -> Version:
         query = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
         self._definition = connection.exec_driver_sql(query, (self.table,)).scalar() or ""
-        return self._definition, connection.exec_driver_sql("PRAGMA main.schema_version").scalar()
+        return Version(self._definition, connection.exec_driver_sql("PRAGMA main.schema_version").scalar())
 
     def columns(self, connection: sql.Connection) -> list[Column]:
         return column_types.of_sqlite(connection, self.table)
@@ -109,22 +103,15 @@ class Sqlite(Dialect):
 
     def links(self, connection: sql.Connection) -> list[Link]:
         return [
-            Link(("", row[0]), ("", row[1]), _lower(row[2]), _lower(row[3]), *map(bool, row[4:]))
-            for row in connection.exec_driver_sql(_LINKS)
+            Link(("", child), ("", parent), json.loads(columns), json.loads(targets), *map(bool, flags))
+            for child, parent, columns, targets, *flags in connection.exec_driver_sql(_LINKS)
         ]
-
-    def parents(self, connection: sql.Connection) -> list[Parent]:
-        found = [row for row in connection.exec_driver_sql(_LINKS) if row[0] == self.table != row[1]]
-        return [Parent(("", row[1]), json.loads(row[2]), json.loads(row[3])) for row in found]
 
     def schemas_with(self, _connection: sql.Connection, _table: str) -> list[tuple[str, bool]]:
         return [("", True)]
 
     def given(self, at: int) -> str:
         return f"?{at + 1}"
-
-    def cell(self, at: int, _column: Column) -> str:
-        return self.given(at)
 
     def spelled(self, key: Column, value: str) -> str:
         affinity = {"integer": "INTEGER", "float": "REAL", "number": "NUMERIC"}.get(key.kind)
@@ -156,28 +143,21 @@ class Sqlite(Dialect):
     ) -> Sequence[Any]:
         if not rows:
             return []
-        width = len(rows[0]) + 1
-        head, tail = (  # the plus leaves a cell without an affinity, as a parameter is
-            _NAME_OR_CELL.sub(lambda found: f"(+given.column{found[1]})" if found[1] else found[0], text)
-            for text in (", ".join((f"?{width}", *values)), condition)
-        )
-        results: list[Any] = []
-        for start in range(0, len(rows), size := max(1, _CELLS_MAX // width)):
-            part = rows[start : start + size]
-            given = ", ".join([f"({', '.join('?' * width)})"] * len(part))
-            cells = tuple(cell for at, row in enumerate(part, start) for cell in (*row, at))
-            query = f"SELECT {head} FROM (VALUES {given}) AS given WHERE {tail}"
-            results += connection.exec_driver_sql(query, cells).all()
-        return results
+        query = f"SELECT {', '.join((f'?{len(rows[0]) + 1}', *values))} WHERE {condition}"
+        driver = connection.connection.cursor()  # SQLAlchemy would take longer than the query for each row
+        try:
+            return [found for at, row in enumerate(rows) for found in driver.execute(query, (*row, at))]
+        except sqlite3.Error as problem:
+            raise sql.exc.DBAPIError(query, None, problem) from None
 
     @contextlib.contextmanager
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
     ) -> Iterator[Counter[Event]]:
-        """By temporary triggers, which no other connection sees. A rollback drops them too."""
-        tables = set(connection.exec_driver_sql(_EXPOSED).scalars())
+        """Counts with temporary triggers, which no other connection sees. A rollback drops them too."""
+        tables = sql.inspect(connection).get_table_names()  # another job's table may have been dropped
         key = "".join(f", hex(new.{self.quoted(each.name)})" for each in keys)
-        events = [event for event in events if event[0][1] in tables]
+        events = [((schema, table), event) for (schema, table), event in events if table in tables]
         for at, ((_, table), event) in enumerate(events):
             connection.exec_driver_sql(
                 f"CREATE TEMP TRIGGER holdfast_{at} AFTER {event} ON main.{self.quoted(table)}"
@@ -194,9 +174,6 @@ class Sqlite(Dialect):
         for at in range(len(events)):
             connection.exec_driver_sql(f"DROP TRIGGER temp.holdfast_{at}")
 
-    def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
-        """Rows have no locks."""
-
     def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
         reason = self.cause(problem)
         if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
@@ -206,20 +183,11 @@ class Sqlite(Dialect):
             return Refusal(reason, is_link or reason.startswith("UNIQUE"), needs if is_link else frozenset())
         return None
 
-    def is_late(self, _problem: Any) -> bool:
-        return False
-
-    def is_lock(self, _problem: Any) -> bool:
-        return False
-
     def cause(self, problem: Any) -> str:
         if str(problem) == "database is locked":
             advice = "With PRAGMA journal_mode = WAL, readers no longer block the job"
             return f"another program keeps the file {self._path} locked. {advice}"
         return super().cause(problem)
-
-    def displace_others(self, connection: sql.Connection) -> None:
-        """Only the end of a process frees its lock on the file."""
 
     def check_commit(self) -> None:
         if not self._path.exists() or self._path.stat().st_ino != self._file:
@@ -227,7 +195,3 @@ class Sqlite(Dialect):
 
     def interrupt(self, connection: Any) -> None:
         connection.interrupt()
-
-
-def _lower(names: str) -> frozenset[str]:
-    return frozenset(map(str.lower, json.loads(names)))

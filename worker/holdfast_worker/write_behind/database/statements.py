@@ -18,7 +18,7 @@ from typing import Any, Final, Literal, NamedTuple
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits
-from holdfast_worker.write_behind.database.links import Parent
+from holdfast_worker.write_behind.database.links import Link
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.values.cells import Column
@@ -45,7 +45,7 @@ class Row(NamedTuple):
     Attributes:
         cells: the key's first; a removal has no others.
         before: a row that exists must have these cells.
-        mark: the one that it applies.
+        mark: the queue mark that it applies.
         renews: it is a removal that a write of the key follows.
     """
 
@@ -59,7 +59,7 @@ class Row(NamedTuple):
 
 
 class Statements:
-    """Those of one table, as long as it stays as it is. Methods run in the transaction of the connection."""
+    """The statements for a table, until its schema changes. Methods run in the connection's transaction."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class Statements:
         return texts
 
     def check(self, connection: sql.Connection) -> None:
-        """Lets the database check them."""
+        """Lets the database check the statements, without changing a row."""
         for verb, text in self._texts.items():
             self._dialect.explain(connection, text, len(self._keys if verb == "remove" else self._cells))
 
@@ -179,25 +179,25 @@ class Statements:
         return [(row[: len(stored)], row[len(stored) :]) for row in found]
 
     def locked(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
-        """Those that another transaction has locked. It locks the others."""
+        """Returns the rows that another transaction has locked, and locks the others."""
         if not rows or self.traits.has_policies:  # a row that may not be updated would look locked
             return []
         is_free = self._exists(f"{self._own} {self._dialect.LOCKING} SKIP LOCKED")
         return self._where(connection, rows, f"{self._exists(self._own)} AND NOT {is_free}")
 
     def orphans(
-        self, connection: sql.Connection, rows: Sequence[Row], parent: Parent, *, or_locked: bool
+        self, connection: sql.Connection, rows: Sequence[Row], link: Link, *, or_locked: bool
     ) -> list[Row]:
-        """Those that newly refer to a row that the parent lacks. A guess: a trigger may still add it."""
-        dialect, names = self._dialect, [each.name for each in (*self._keys, *self._others)]
-        if not {*parent.columns} <= {*names}:
+        """The rows that newly refer to a missing parent row. It is a guess: a trigger may still add that."""
+        dialect, names = self._dialect, [each.name for each in self.columns]
+        if not {*link.columns} <= {*names}:
             return []
-        pairs = list(zip(map(names.index, parent.columns), map(dialect.quoted, parent.targets), strict=True))
+        pairs = list(zip(map(names.index, link.columns), map(dialect.quoted, link.targets), strict=True))
         is_given = " AND ".join(f"{dialect.given(at)} IS NOT NULL" for at, _ in pairs)
         is_same = " AND ".join(f"{self._stored[at]} = {self._cells[at]}" for at, _ in pairs)
         is_meant = " AND ".join(f"parent.{name} = {self._cells[at]}" for at, name in pairs)
         condition = f"""{is_given} AND NOT {self._exists(f"{self._own} AND {is_same}")} AND NOT EXISTS (
-            SELECT 1 FROM {dialect.qualified(parent.table)} AS parent
+            SELECT 1 FROM {dialect.qualified(link.parent)} AS parent
             WHERE {is_meant} {dialect.SHARING * or_locked})"""
         return [rows[at] for (at,) in dialect.select(connection, [row.cells for row in rows], condition)]
 

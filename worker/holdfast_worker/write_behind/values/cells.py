@@ -47,7 +47,7 @@ class Misfit(Exception):
 
 
 class Rounded(Misfit):
-    """It fits only a column that has `may_round`."""
+    """A value that fits only if its column has `may_round`."""
 
     def __init__(self) -> None:
         super().__init__("would be rounded")
@@ -113,11 +113,6 @@ def converter_of(column: Column) -> Converter:
     return _array if column.is_array else CONVERTERS[column.kind]
 
 
-def literal_text(cell: Any) -> str:
-    """As PostgreSQL reads it."""
-    return rf"\x{cell.hex()}" if type(cell) is bytes else str(cell)
-
-
 def _text(value: Any, column: Column, job: Mapping) -> str:
     if type(value) is Marked:
         if value.is_base64 and not job.allows("base64"):
@@ -135,7 +130,7 @@ def _text(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _padded(value: Any, column: Column, job: Mapping) -> str:
-    """Drivers load it filled with blanks, and so it may come back."""
+    """Drivers load char(n) padded with spaces, so a value may be written back in that form."""
     if (text := _text(value, column, job)).endswith(" ") and column.size not in (None, len(text)):
         raise Misfit("would lose its trailing spaces")
     return text
@@ -208,7 +203,7 @@ def _decimal(value: Any, column: Column, _: Mapping) -> str:
 
 
 def _float(value: Any, column: Column, job: Mapping) -> float | str:
-    """It fits if the stored number has all digits that were given."""
+    """A number is not rounded if the stored float has all the digits that were given."""
     number = _exact(value)
     if column.cast and not number and number.is_signed():
         return "-0"  # as a number of JSON it would lose its sign
@@ -258,7 +253,7 @@ def _time(value: Any, column: Column, _: Mapping) -> str:
 
 
 def _array(value: Any, column: Column, job: Mapping) -> str:
-    """PostgreSQL's literal."""
+    """Returns the array as a literal of PostgreSQL."""
     if type(value) is not list:
         raise Misfit("is not an array")
 
@@ -273,7 +268,8 @@ def _array(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _quoted(cell: Any) -> str:
-    return '"' + literal_text(cell).replace("\\", "\\\\").replace('"', '\\"') + '"'
+    text = rf"\x{cell.hex()}" if type(cell) is bytes else str(cell)
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def _interval(value: Any, column: Column, job: Mapping) -> str:
@@ -288,7 +284,7 @@ def _interval(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _range(value: Any, column: Column, job: Mapping) -> str:
-    """Also several of them."""
+    """Checks each bound of a range or a multirange."""
     if type(value) is not str:  # the text of a JSON array would include its upper bound
         raise Misfit("is not a string like [1,5)")
     text = _text(value, column, job)
@@ -360,7 +356,7 @@ def _hex_uuid(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
-    """In the zone of Django's connection, without naming it."""
+    """Django stores a time in the zone of its connection, without an offset."""
     moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
     _time(value, column._replace(kind="timestamptz" if moment.tzinfo else "timestamp"), job)
     if moment.tzinfo is None:
@@ -381,7 +377,7 @@ def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _sqlalchemy_time(value: Any, column: Column, job: Mapping) -> str:
-    """Always with six digits, and without a zone."""
+    """SQLAlchemy stores a time with six digits after the point, and without a zone."""
     if column.kind.endswith("datetime"):
         moment = datetime.fromisoformat(_time(value, column._replace(kind="timestamp"), job))
         return moment.replace(tzinfo=None).isoformat(" ", "microseconds")

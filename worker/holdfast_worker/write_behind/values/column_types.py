@@ -69,9 +69,10 @@ _KINDS_OF_SQLALCHEMY: Final = {
 
 
 def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool = False) -> list[Column]:
-    """Those of a table, or the fields of a composite type."""
+    """The columns of a table, or the fields of a composite type."""
     attributes = connection.exec_driver_sql(_ATTRIBUTES, (relation,)).all()
-    types = {each: _type(connection, *each, is_nested) for each in {(row[1], row[2]) for row in attributes}}
+    used = {(row.atttypid, row.atttypmod) for row in attributes}
+    types = {each: _type(connection, *each, is_nested) for each in used}
     columns = []
     for name, oid, modifier, is_required, place, default, sequence in attributes:
         column = types[oid, modifier]._replace(name=name, is_required=is_required, primary_place=place or 0)
@@ -82,7 +83,7 @@ def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool 
 
 
 def _with_default(connection: sql.Connection, column: Column, default: str | None) -> Column:
-    """default: its SQL."""
+    """Adds what the column gets by default. default: the SQL of that expression."""
     if default is None:
         return column
     if not _CONSTANT.fullmatch(default):
@@ -129,22 +130,6 @@ def _base(own: Column, found: Any, modifier: int, is_nested: bool) -> Column:
         counts_bytes=found.known in ("char", "name") or found.encoding == "SQL_ASCII",
         is_doubtful=kind == "other" or is_recoded or (kind == "interval" and modifier >= 0),
     )
-
-
-def spelled(key: Column, value: str) -> str:
-    """PostgreSQL's SQL for the one key that a value of this column has. It compares byte by byte."""
-    if key.kind == "bytes":
-        return f"(chr(92) || 'x' || encode({value}, 'hex'))"
-    if key.is_key_part and key.kind.startswith("timestamp"):
-        zone, ending = (" AT TIME ZONE 'UTC'", "Z") if key.kind == "timestamptz" else ("", "")
-        text = f"""replace(to_char({value}{zone}, 'YYYY-MM-DD"T"HH24:MI:SS.US{ending}'), '.000000', '')"""
-    elif key.kind in ("decimal", "money") and key.size is not None:
-        text = f"CAST(round(CAST({value} AS numeric), {key.size}) AS text)"
-    elif key.kind in ("other", "interval"):
-        text = f"concat(CAST({value} AS {key.declared}))"
-    else:  # a cast changes inet
-        text = f"concat({value})" if key.kind == "exact" else f"CAST({value} AS text)"
-    return f'{text} COLLATE "C"'
 
 
 def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:

@@ -6,7 +6,7 @@ import contextlib
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
@@ -42,7 +42,14 @@ _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose", "hex uuid")
 _TAKE_LITERALS: Final = ("exact", "other", "range")
 """These also get it as it is, unless it is a string of JSON or null."""
 _STRICT: Final = Mapping("", accepts=())
-_Default = tuple[int, FieldPath, FieldPath]
+
+
+class Default(NamedTuple):
+    """A field that is at its class's default. at: the index of its cell. inside: its path in that cell."""
+
+    at: int
+    field: FieldPath
+    inside: FieldPath
 
 
 class Inexact(list[Any]):
@@ -50,14 +57,13 @@ class Inexact(list[Any]):
 
     Attributes:
         missing: the paths of the fields that it lacks, by the index of their cell. No statement names those.
-        defaults: the fields that a loader may have left out. For each, the index of its cell, its path, and
-            the part of that inside the cell.
+        defaults: the fields that a loader may have left out.
         rounded: the names of the columns that will round.
         is_loaded: a missing field may be one that a loader has left out.
     """
 
     missing: dict[int, FieldPath]
-    defaults: list[_Default]
+    defaults: list[Default]
     rounded: list[str]
     is_loaded: bool
 
@@ -107,7 +113,7 @@ class Rows:
         return self._skipped + (joined_key(parts) if len(parts) > 1 else parts[0])
 
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
-        """Those of the key, and one for each source. Raises Misfit."""
+        """The cells of the key, followed by one for each source. Raises Misfit."""
         cells, missing, rounded = self.key_cells(key), {}, list[str]()
         value, zone = split_zone(value)
         if self._devices:
@@ -143,7 +149,7 @@ class Rows:
         return found
 
     def _cell(self, convert: Converter, given: Any, column: Column, rounded: list[str]) -> Any:
-        """Adds the column to `rounded` if it is one."""
+        """Converts a value, and adds its column to `rounded` if the database will round it."""
         try:
             return convert(given, column, self._mapping)
         except Rounded:
@@ -152,20 +158,21 @@ class Rows:
         except Misfit as why:
             raise _misfit(column, f"{'the value' if type(given) is bytes else shown(given)} {why}") from None
 
-    def _defaults(self, value: bytes, cells: list[Any]) -> list[_Default]:
-        """A whole cell that is None counts as missing instead."""
+    def _defaults(self, value: bytes, cells: list[Any]) -> list[Default]:
+        """The fields that `Cached` has marked as defaults. A cell that is None counts as missing instead."""
         try:
             marked = defaults_in(value)
         except (ValueError, RecursionError):  # not from `Cached`
             return []
         found = [
-            (at, field, field[len(path) :])
+            Default(at, field, field[len(path) :])
             for at, (path, _, _) in enumerate(self._targets, len(self._keys))
             for field in marked
             if field[: len(path)] == path[: len(field)] and cells[at] is not None
         ]
         if found and self._mapping.accepts is None:
-            self._note("unloaded-defaults", self._targets[found[0][0] - len(self._keys)][1])
+            _, column, _ = self._targets[found[0].at - len(self._keys)]
+            self._note("unloaded-defaults", column)
         return [] if self._mapping.allows("unloaded-defaults") else found
 
     def _check_is_empty(self, value: bytes) -> None:
@@ -224,7 +231,7 @@ class Rows:
         return None if content is None else convert(content, column, mapping)
 
     def _note(self, name: str, column: Column) -> None:
-        """For a risk that no schema shows, and that most jobs never meet."""
+        """Reports a risk that only a value can show, and that most jobs never meet."""
         if (risk := _risk(name, column)) not in self.unsafe:
             self.unsafe.append(risk)
 
