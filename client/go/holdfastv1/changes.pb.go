@@ -527,7 +527,8 @@ type ChangesWaitRequest struct {
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Key       []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The revision of the write to wait for. Default: the latest write that was acknowledged before this call.
+	// The revision of the write to wait for. Without it, the call flushes the key: it waits for the latest change that
+	// was acknowledged since the consumer was created. Success then says nothing about an older write.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The key as UTF-8 text. Use it instead of `key`.
 	KeyText       string `protobuf:"bytes,4,opt,name=key_text,json=keyText,proto3" json:"key_text,omitempty"`

@@ -296,7 +296,8 @@ class ChangeQueues:
 
         Args:
             key: the key, or the name of a device.
-            revision: that of the write. Default: the latest write before this call.
+            revision: the revision that the write returned. Without it, the call flushes the key: it waits
+                for the latest change since the consumer was created, and says nothing about older ones.
             timeout_s: seconds until the call fails. Default: the client's.
 
         Raises:

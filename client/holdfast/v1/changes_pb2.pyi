@@ -289,7 +289,9 @@ class ChangesWaitRequest(_message.Message):
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     key: _builtins.bytes
     revision: _builtins.int
-    """The revision of the write to wait for. Default: the latest write that was acknowledged before this call."""
+    """The revision of the write to wait for. Without it, the call flushes the key: it waits for the latest change that
+    was acknowledged since the consumer was created. Success then says nothing about an older write.
+    """
     key_text: _builtins.str
     """The key as UTF-8 text. Use it instead of `key`."""
     def __init__(
