@@ -7,7 +7,7 @@ import json
 import math
 import sqlite3
 import sys
-from contextlib import aclosing, asynccontextmanager, closing
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 
 import holdfast
 import pytest
@@ -754,6 +754,27 @@ def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
 
     in_this_process(site, "unseen", act)
     assert site.sql("SELECT old FROM unseen WHERE key = 'a'") == [(1,)]
+
+
+def test_a_rate_limit_does_not_hold_up_the_removals_of_a_tree(site):
+    """The job reads a key to learn whether it may trust the revisions, and can do without the answer."""
+    site.sql("CREATE TABLE slowed (key TEXT PRIMARY KEY, value TEXT REFERENCES slowed)")
+    site.sql("INSERT INTO slowed VALUES ('a', NULL)")
+
+    async def act(run):
+        await run.client.remove("a")
+        await asyncio.to_thread(site.run, "namespace set slowed --max-bandwidth 1KiB")
+        with suppress(HoldfastError):
+            while True:  # one large request uses up the rate for minutes
+                await run.client.put("orphan", "v" * 200_000, timeout_s=1)
+        async with (
+            holdfast.connect(site.cluster.endpoints, namespace="slowed", timeout_s=600) as patient,
+            running(write_behind.WriteBehind(Run(run.job, patient, run.destination))),
+        ):
+            await run.client.changes.wait("a", timeout_s=20)
+
+    in_this_process(site, "slowed", act)
+    assert site.sql("SELECT * FROM slowed") == []
 
 
 def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):

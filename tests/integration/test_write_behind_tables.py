@@ -845,3 +845,16 @@ def test_a_comparison_reads_every_key_once_and_tells_which_rows_differ(database)
     }
     found = reading.likenesses(table, [Change(EventKind.PUT, b"p/" + k, v, 1) for k, v in values.items()])
     assert found == ["same", "other", "other", "missing", "same", "impossible"]
+
+
+@sqlite
+def test_a_write_that_fails_is_not_tried_again_before_each_removal(database):
+    """Each try of a bad row costs transactions, and a page may have thousands of such rows."""
+    database("CREATE TABLE t (key text PRIMARY KEY, value text REFERENCES t)")
+    worker, tried = database.worker(), []
+    store = worker.table.store
+    worker.table.store = lambda rows: tried.extend(row.key for row in rows) or store(rows)
+    orphan = Change(EventKind.PUT, b"p/orphan", b"missing", 1)
+    removals = [Change(EventKind.DELETED, b"p/%d" % at, None, 2 + at) for at in range(16)]
+    assert database.run(worker.store([orphan, *removals], {}, removals)).keys() == {orphan.key}
+    assert tried.count(orphan.key) < len(removals)

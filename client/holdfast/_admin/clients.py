@@ -62,9 +62,9 @@ def map_of(client: Client) -> ShardMap:
     return client._backend.map
 
 
-async def present_shard(client: Client, key: bytes) -> Shard | None:
+async def present_shard(client: Client, key: bytes, *, timeout_s: float) -> Shard | None:
     """Reads the key, and returns the shard that has answered. None: the client's map is outdated."""
-    await client.get(key, level=Level.LINEARIZABLE)
+    await client.get(key, level=Level.LINEARIZABLE, timeout_s=timeout_s)
     session = cast("Session", client._backend)
     shard = session.map.locate(client.namespace, key)
     return shard if shard and session.token.needed(*shard.span(), shard.group) else None

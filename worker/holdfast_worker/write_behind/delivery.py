@@ -16,8 +16,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, Protocol
 
 import msgspec
 from holdfast._admin.clients import present_shard
@@ -49,16 +49,24 @@ PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
 """Between these limits, the pause after a pass is twice as long as the pass."""
 DUE_MAX: Final = 16
 """A page with more removals is not stored in its real order, which costs transactions for each of them."""
+SHARD_READ_S: Final = 1.0
+"""For the read that finds a page's shard. The page waits for it, and a rate limit may hold it back."""
 DIFFERENCES_MAX: Final = 10
 RECOUNT_MS: Final = 10_000
 """A counter that gets the number of its row lives at least so long, or it could expire at each try."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
-Store = Callable[..., Awaitable[dict[bytes, Refusal]]]
+
+class Store(Protocol):
+    """As `Storing.store`, but it also saves the position."""
+
+    async def __call__(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
+    ) -> dict[bytes, Refusal]: ...
 
 
 class Delivery:
-    """Works on the queue for as long as a claim holds. store: as `Storing.store`, but saves the position.
+    """Works on the queue for as long as a claim holds.
 
     Attributes:
         turn: held by the task that uses the table.
@@ -122,25 +130,31 @@ class Delivery:
 
     async def _due_removals(self, page: ChangePage) -> list[Change]:
         """Returns the page's removals, oldest first, if its revisions show all that must come before them."""
-        neighbours, removals = (
-            self._table.neighbours,
-            sorted(filter(removed_at, page.changes), key=removed_at),
-        )
-        is_whole = page.places == EVERYWHERE and not page.is_copy
-        if not (neighbours.is_in_cycle and is_whole and 0 < len(removals) <= DUE_MAX):
+        neighbours = self._table.neighbours
+        if not neighbours.is_in_cycle or page.is_copy or page.places != EVERYWHERE:
             return []
-        await self._peers.find_unclaimed(neighbours.linked)
+        removals = sorted(filter(removed_at, page.changes), key=removed_at)
+        if not 0 < len(removals) <= DUE_MAX:
+            return []
+        await self._peers.find_unclaimed(neighbours.reached(removes=True))
         await self._storing.call(self._table.look_around)
         if neighbours.referring_jobs() != {neighbours.own}:
             return []
         with contextlib.suppress(HoldfastError):  # then the order is not known
-            shard = await present_shard(self._client, removals[0].key)
-            aside = await self._changes.take(self._consumer, refused=True, limit=200)
-            has_put_off = any(it.value is not None and it.refusal.startswith(NOT_YET) for it in aside.changes)
-            # A shard that is newer than the queue may come from a merge, which mixes unrelated revisions.
-            if shard and shard.epoch < self._consumer.id and not (has_put_off or aside.next):
+            if not await self._may_have_put_off_writes() and await self._has_original_shard(removals[0].key):
                 return removals
         return []
+
+    async def _may_have_put_off_writes(self) -> bool:
+        """Asks the queue, because `order` knows none of them until the first pass."""
+        aside = await self._changes.take(self._consumer, refused=True, limit=200)
+        writes = [each for each in aside.changes if each.value is not None]
+        return bool(aside.next) or any(each.refusal.startswith(NOT_YET) for each in writes)
+
+    async def _has_original_shard(self, key: bytes) -> bool:
+        """A shard that is newer than the queue may come from a merge, which mixes unrelated revisions."""
+        shard = await present_shard(self._client, key, timeout_s=SHARD_READ_S)
+        return shard is not None and shard.epoch < self._consumer.id  # an id is an epoch
 
     async def _try(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()

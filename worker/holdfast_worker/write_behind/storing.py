@@ -45,7 +45,7 @@ class Storing:
 
     def __init__(self, table: Table, copy: str) -> None:
         self.table, self.copy = table, copy
-        self.is_clear: IsClear = lambda _: True
+        self.is_clear: IsClear = _always_clear
         self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
 
@@ -60,21 +60,26 @@ class Storing:
         """
         if stages is None:
             stages = {each.key: Stage.FINAL for each in changes}
-        for removal in due:
-            changes = await self._store_up_to(removal, changes)
-        return await self._store(changes, stages, self.is_clear)
+        left = await self._store_in_order(changes, due) if due else changes
+        return await self._store(left, stages, self.is_clear)
 
-    async def _store_up_to(self, removal: Change, changes: Sequence[Change]) -> list[Change]:
-        """Runs a removal if all writes before it can be stored. Returns the changes that are left."""
-        writes = [each for each in changes if each.value is not None and each is not removal]
-        earlier = [each for each in writes if each.revision <= removed_at(removal)]
-        refusals = await self._store(earlier, {}, self.is_clear) if earlier else {}
-        stored, stages = {each.key for each in earlier} - refusals.keys(), {removal.key: Stage.TRIED}
-        if not refusals and removal.removed_at:  # its write keeps its own place
-            await self._remove_old_rows([removal], stages, lambda _: True)
-        elif not refusals and not await self._store([removal], stages, lambda _: True):
-            stored.add(removal.key)
-        return [each for each in changes if each.key not in stored]
+    async def _store_in_order(self, changes: Sequence[Change], due: Sequence[Change]) -> list[Change]:
+        """Runs each removal after the writes before it, until a write fails. Returns the changes left."""
+        left = {each.key: each for each in changes}
+        for removal in due:
+            writes = [each for each in left.values() if each.value is not None and each.key != removal.key]
+            earlier = [each for each in writes if each.revision <= removed_at(removal)]
+            refusals = await self._store(earlier, {}, self.is_clear) if earlier else {}
+            for key in {each.key for each in earlier} - refusals.keys():
+                del left[key]
+            if refusals:  # these writes also come before all further removals
+                break
+            stages = {removal.key: Stage.TRIED}
+            if removal.value is not None:  # the write that has replaced the removal keeps its own place
+                await self._remove_old_rows([removal], stages, _always_clear)
+            elif not await self._store([removal], stages, _always_clear):
+                del left[removal.key]
+        return list(left.values())
 
     async def _store(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], is_clear: IsClear
@@ -229,6 +234,10 @@ class Storing:
         if not ended.cancelled():  # or its thread may still use the connection
             ended.exception()  # the next claim finds out what it has done
             self.table.close()
+
+
+def _always_clear(_: Change) -> bool:
+    return True
 
 
 def is_data(change: Change) -> bool:
