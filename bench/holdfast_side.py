@@ -151,7 +151,9 @@ def running(
                 config.write(f"budget_bytes = {budget_bytes}\n")
     try:
         cluster.start(init=True)
-        paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *PAUSED)
+        # With spare nodes, balancing would move shards during the measurement.
+        policies = (*PAUSED, "balance") if nodes > 3 else PAUSED
+        paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *policies)
         assert paused.status == 0, paused.err
         yield Holdfast(cluster, generators)
     finally:
