@@ -176,6 +176,7 @@ class World:
                 self.confirm_page(consumer, page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (50, 100))])
 def test_consumers_end_with_the_last_write_of_each_key(first):
     """The database has every write and removal. The mirror has the keys that exist, and nothing is left."""

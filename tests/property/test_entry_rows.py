@@ -283,6 +283,7 @@ class Events:
             replica.wal._lacks_room = shortage
 
 
+@pytest.mark.slow
 def test_rows_give_the_same_as_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each turn: the log, WAL records, indexes, progress, applied entries, and messages with LSNs."""
     monkeypatch.setattr(progress, "MESSAGES_IN_FLIGHT_MAX", 2)  # so that replies release waiting entries

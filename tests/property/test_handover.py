@@ -78,6 +78,7 @@ def told(events: list[Event]) -> list[tuple[Any, ...]]:
     return [(e.key, e.revision, e.value, e.deadline_ms) for e in events]
 
 
+@pytest.mark.slow
 @given(LOGS, LOGS, CUTS, st.booleans())
 @SLOW
 def test_a_part_does_what_the_model_of_its_range_does(

@@ -172,6 +172,7 @@ class History:
         return bool(planned.proposals or planned.cancels or plans)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_no_host_gains_a_majority_and_none_keeps_one(seed):
     """Whatever happens. Once all nodes are back, the planner ends, and no host has a majority."""

@@ -41,6 +41,7 @@ def call(stub, method, device, **fields):
     return getattr(stub, method)(request)
 
 
+@pytest.mark.slow
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     """No update is lost, and each watch gets each field once."""
@@ -66,6 +67,7 @@ async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     await update_and_watch(range(8, 16))
 
 
+@pytest.mark.slow
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_a_repeat_does_not_undo_a_later_update(cluster):
     """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
@@ -161,6 +163,7 @@ async def test_bytes_that_are_put_back_are_a_copy(cluster):
     assert (await devices.sync("lamp")).version == found.version + 1
 
 
+@pytest.mark.slow
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster):
     """Between two pages, shards are split and merged, and a node is lost."""

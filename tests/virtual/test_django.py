@@ -60,6 +60,7 @@ async def seconds_of(cluster, call):
     return cluster.world.now - began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["connected", "has missed", "new"])
 @pytest.mark.parametrize("fault", FAULTS)
 @with_cluster()

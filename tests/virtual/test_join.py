@@ -114,6 +114,7 @@ async def test_events_name_the_host_of_their_node_even_after_its_removal(cluster
     assert {"node-joined", "node-removed"} <= {event.kind for event in events}
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_joined_node_that_the_others_do_not_reach_names_its_port(cluster, monkeypatch):
     """As behind a firewall that passes only the main port."""

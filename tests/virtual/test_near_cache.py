@@ -26,6 +26,7 @@ async def followed(client, key):
     assert (await client.get(key, bound_ms=HOUR_MS)).served.path == "memory"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("namespace", ["default", "hashed"])
 @with_cluster()
 async def test_own_writes_are_seen_at_once_and_those_of_others_soon(cluster, namespace):

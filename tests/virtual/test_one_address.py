@@ -84,6 +84,7 @@ async def stranger_to(cluster, namespace):
     return next(number for number in cluster.numbers if number not in nodes_of(first))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 @with_cluster()
 async def test_all_calls_work_at_once_through_one_address(cluster, replicas):

@@ -60,6 +60,7 @@ async def test_leaders_stay_at_the_node_that_reaches_all_and_spread_again_when_t
     await until(are_spread, "each node leads")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "pause", "lose_power"])
 @with_cluster(5, splits=SPLITS)
 async def test_a_node_that_all_miss_moves_no_leadership_of_another(cluster, end):

@@ -80,6 +80,7 @@ async def test_a_frame_has_only_the_entries_of_the_places_that_it_reads(cluster)
     assert all(token.cluster_id and token.incarnation for token in tokens)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["update", "get", "watch", "condition", "list", "import"])
 @with_cluster()
 async def test_a_replica_that_is_behind_does_not_serve_an_older_device(cluster, way):

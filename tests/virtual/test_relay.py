@@ -182,6 +182,7 @@ async def disturb(cluster, rng):
     await asyncio.sleep(1.5)
 
 
+@pytest.mark.slow
 @with_cluster(splits=["m"])
 async def test_the_operations_of_a_key_take_effect_in_order_through_faults(cluster):
     rng, stream, sent = random.Random(SEED), Bare(cluster, 1), []

@@ -19,6 +19,7 @@ from tests.virtual.stubs import failure_of
 WATCHED = 90
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_split_a_merge_and_a_move_cause_no_error(cluster):
     """Steady writes, a counter and a watch continue through all three, and no write is lost."""

@@ -57,6 +57,7 @@ async def return_behind(cluster, values: int, bytes_per_s: int) -> Service:
     return Service(cluster, 3)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_node_that_cannot_catch_up_lets_the_start_time_out(cluster):
     service = await return_behind(cluster, 25, 20_000)

@@ -116,6 +116,7 @@ def small_table(monkeypatch):
     monkeypatch.setattr(record_budget, "TABLE_BYTES", 256 * limits.KIB)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_table")
 @with_cluster()
 async def test_a_bulk_load_with_idempotency_keys_blocks_no_other_caller(cluster):
@@ -188,6 +189,7 @@ async def test_the_metadata_names_the_namespace(cluster):
 # ---- ranges ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("namespace", "sends_next"), [("ordered", True), ("ordered", False), ("hashed", True)]
 )

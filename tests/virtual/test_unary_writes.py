@@ -239,6 +239,7 @@ async def writer_of(cluster):
     return (("authorization", f"Bearer {secret}"),)
 
 
+@pytest.mark.slow
 @with_cluster(4, splits=["m"])
 async def test_both_paths_give_the_same_and_recognise_each_others_repeats(cluster, contexts):
     """With four nodes, each shard has one without a replica. A second namespace makes writes queue."""
@@ -298,6 +299,7 @@ async def lose_links(cluster, node):
         cluster.world.network.reset(leader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [nullcontext, general_path])
 @pytest.mark.parametrize(("fault", "pause_s"), [(change_leader, 0.001), (split, 0.01), (lose_links, 0.002)])
 @with_cluster()

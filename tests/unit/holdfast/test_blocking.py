@@ -143,6 +143,7 @@ def test_failing_to_connect_leaves_no_thread():
     assert not [thread for thread in threading.enumerate() if thread.name == "holdfast"]
 
 
+@pytest.mark.slow
 def test_no_call_waits_for_a_client_that_is_closed_meanwhile():
     """Each of many threads gets an answer or a refusal."""
     with served() as cluster:

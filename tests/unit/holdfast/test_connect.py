@@ -209,6 +209,7 @@ def test_the_warning_of_a_missing_await_names_the_call():
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_a_closed_client_leaves_no_events_for_a_later_event_loop(caplog):
     """They would be logged there as "Event loop is closed", as in a worker with a loop for each job."""
 

@@ -51,6 +51,7 @@ def test_a_copied_error_is_the_same(way):
         assert vars(again) == vars(failure)
 
 
+@pytest.mark.slow
 def test_errors_and_values_cross_processes():
     """Pools and task queues pickle what a call returned or raised."""
     program = """

@@ -125,6 +125,7 @@ def test_an_unresponsive_node_is_used_again_after_a_welcome(monkeypatch):
     assert asyncio.run(run()) == (2, 2)
 
 
+@pytest.mark.slow
 def test_a_node_that_answers_pings_is_kept():
     """A shard without a leader answers nothing for as long as an election takes."""
 

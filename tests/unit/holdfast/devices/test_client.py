@@ -73,6 +73,7 @@ def test_a_revision_passes_by_its_own_section_only(client):
     assert refused.value.revision == second
 
 
+@pytest.mark.slow
 def test_a_long_absence_gets_a_patch_until_the_limit(client):
     """And the device's return frees the memory."""
     devices = client.devices

@@ -70,6 +70,7 @@ def run(service, line):
         return Console().run(*line.split(), "--endpoints", address)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("overviews")
 @pytest.mark.parametrize("verb", ["cordon", "uncordon", "drain", "remove"])
 @pytest.mark.parametrize(

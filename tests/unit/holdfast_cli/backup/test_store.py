@@ -99,6 +99,7 @@ def store():
     return Store
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["_initiate_upload", "_upload_chunk"])
 @pytest.mark.parametrize("size", [10, BLOCK_BYTES + 100_000])
 def test_the_first_error_of_the_store_is_reported(store, step, size):

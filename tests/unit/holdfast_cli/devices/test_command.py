@@ -58,6 +58,7 @@ def test_a_merged_object_names_what_stays_and_how_to_replace_it(console, value):
     assert desired(console) == LAMP | {"wifi": value}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "advice"),
     [

@@ -147,6 +147,7 @@ def test_an_import_stops_at_a_failure_of_the_cluster_and_can_go_on(console, monk
     assert console.json("device", "import", "-", stdin=fleet)["created"] == 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["fleet.gz", "fleet.jsonl"])
 @pytest.mark.parametrize("form", ["holdfast", "csv", "aws", "azure", "ditto"])
 def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
@@ -176,6 +177,7 @@ def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
     assert json.dumps(after, sort_keys=True) == json.dumps(before, sort_keys=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", ["fleet.json", "fleet.jsonl", "fleet.csv", "fleet.csv.gz", "fleet.jsonl --format ditto"]
 )

@@ -44,6 +44,7 @@ def test_blanks_around_keys_are_removed_and_around_values_kept():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("row", "problem"),
     [

@@ -75,6 +75,7 @@ def test_a_policy_hits_as_its_textbook_version_does(name, trace):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trace", "gain"),
     [

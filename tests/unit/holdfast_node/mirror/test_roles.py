@@ -21,6 +21,7 @@ FOLLOW = mirrors_pb2.MirrorsFollowRequest(peer="eu", incarnation=5, consumer_id=
 KEY = cache_pb2.Key(key_text="key")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [True, False])
 def test_a_repeated_follow_makes_the_check_that_the_first_call_has_missed(tmp_path, monkeypatch, is_written):
     """The write lands after the first look at the keys, and the call ends before the second."""

@@ -81,6 +81,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("memory", "where", "status"),
     [

@@ -85,6 +85,7 @@ def node(number, tls):
     return Node(number, limits={"tls": tls}, address=f"127.0.0.1:{number}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "cause"),
     [
@@ -120,6 +121,7 @@ def test_only_the_certificate_of_that_node_opens_a_link(ca, tmp_path, caplog, ma
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_link_carries_large_messages_and_is_renewed(ca):
     """With names of another CA's kind."""
 

@@ -79,6 +79,7 @@ def test_pages_show_health_and_every_metric(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_blocked_event_loop_shows_in_the_metrics(tmp_path: Path) -> None:
     """A blocking call longer than a heartbeat counts as a stall. Syncs are measured as well."""
 
@@ -146,6 +147,7 @@ def test_every_service_has_a_health_status_on_each_port(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_stopped_replica_restarts_its_node_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the same fault after the restart, the node stays and reports it. Without it, the shard serves."""
     config = config_of(tmp_path)
@@ -221,6 +223,7 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_restart_keeps_what_was_written(tmp_path: Path) -> None:
     """The second process serves all acknowledged writes."""
 

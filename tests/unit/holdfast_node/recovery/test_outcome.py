@@ -190,6 +190,7 @@ def test_a_plan_changes_with_what_it_would_lose_but_not_while_it_is_applied():
 BOUNDS = (b"", b"c", b"g", b"m", b"t")
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(

@@ -164,6 +164,7 @@ def test_no_flood_of_empty_fields_takes_much_memory() -> None:
     assert [line for line in lines if int(line.split()[0]) > 120] == []
 
 
+@pytest.mark.slow
 def test_a_flood_is_answered_under_its_sequence_and_its_neighbours_are_served() -> None:
     """Also a neighbour with many fields, although the frame has more than a request may."""
     steps = [{"key": b"%03d" % number, "put": {"value": b"v" * 30}} for number in range(100)]

@@ -189,6 +189,7 @@ def test_a_snapshot_comes_first_on_request(tmp_path: Path) -> None:
     watching(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "watch", "reason"),
     [

@@ -135,6 +135,7 @@ MOMENTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(MOMENTS)
 def test_stamps_never_decrease(moments: list[tuple[float, str, int, list[int]]]) -> None:
     """With any sequence of `seen` and `steer`."""

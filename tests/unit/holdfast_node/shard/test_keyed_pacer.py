@@ -149,6 +149,7 @@ def test_a_heavy_caller_is_slowed_and_blocks_no_other(heavy) -> None:
     assert 0.9 * TABLE_BYTES < fullest < TABLE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("changes_leader", "share"), [(False, 0.95), (True, 0.9)])
 def test_a_steady_caller_near_the_ceiling_never_waits(changes_leader, share) -> None:
     """A new leader reads the ages from samples, which in this small table are over a second apart."""
@@ -162,6 +163,7 @@ def test_a_steady_caller_near_the_ceiling_never_waits(changes_leader, share) -> 
         step(replica, 0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"rows": 8}, {"rows": 1, **LARGE}], ids=["many rows", "large answers"])
 def test_a_new_leader_grants_no_second_burst(fields) -> None:
     replica = leader()
@@ -172,6 +174,7 @@ def test_a_new_leader_grants_no_second_burst(fields) -> None:
     assert replica.shard.state.sessions.byte_count < 0.8 * TABLE_BYTES
 
 
+@pytest.mark.slow
 def test_the_expired_records_of_a_user_who_has_stopped_block_no_other() -> None:
     """`apply` alone would keep them all until the last one has expired."""
     replica, load = leader(), Load(5, 8, user=2)

@@ -33,6 +33,7 @@ def names(count):
     return {"properties": {f"n{n}": {"pattern": rf"^a[\p{{L}} ]{{1,{30 + n}}}b$"} for n in range(count)}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "cause"),
     [

@@ -105,6 +105,7 @@ def test_only_a_name_that_does_not_exist_loses_its_address(server):
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize("kind", [PythonChannel, GrpcioChannel])
 def test_both_paths_connect_while_lookups_fail(server, kind, has_tls: bool, tmp_path: Path):

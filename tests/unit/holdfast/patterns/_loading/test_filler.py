@@ -407,6 +407,7 @@ async def test_the_exception_of_a_batch_is_no_answer_for_each_of_its_keys():
     assert isinstance(batch.exception(), KeyError)
 
 
+@pytest.mark.slow
 def test_a_function_may_call_itself_250_levels_deep(client):
     """Python allows 1000 frames, and a level takes three."""
 

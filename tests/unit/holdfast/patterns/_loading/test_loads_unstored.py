@@ -72,6 +72,7 @@ def faults(monkeypatch):
     )
 
 
+@pytest.mark.slow
 def test_no_schedule_serves_a_row_that_lacks_a_write(faults):
     """Nor does a loaded row go back to the table, which has every last write in the end."""
     assert not list(faults(range(SEEDS)))

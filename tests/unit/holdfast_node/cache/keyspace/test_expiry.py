@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from tests.entries import STAMP, keys_of, put
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.binary(min_size=1, max_size=2), st.integers(1, 5)), st.data())
 def test_due_keys_come_by_deadline_then_key(deadlines: dict[bytes, int], data: st.DataObject) -> None:
     """The index returns due keys in (deadline, key) order, up to the requested number."""

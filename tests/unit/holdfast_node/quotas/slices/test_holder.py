@@ -140,6 +140,7 @@ def test_slices_outlast_every_process():
     assert cluster.load("bc", 20) == {OK: 10, FULL: 30}
 
 
+@pytest.mark.slow
 def test_without_the_placement_group_each_shard_keeps_its_slice():
     """A write beyond it is refused BUSY, as the namespace may have room. Only the first one waits."""
     cluster = Limited(eviction="noevict", max_keys=80)

@@ -89,6 +89,7 @@ def test_the_limit_holds_and_is_usable_whatever_happens_to_orders(seed, monkeypa
     assert sum(cluster.counts()) == LIMIT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_new_leader", [False, True])
 def test_room_of_a_late_order_is_not_given_twice(has_new_leader, monkeypatch):
     """Neither by the placement leader that has sent it, nor by the next."""

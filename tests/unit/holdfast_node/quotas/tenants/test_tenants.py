@@ -258,6 +258,7 @@ async def test_a_hurried_request_is_refused_in_time_behind_a_flood():
     assert len(cluster.refusals) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [0, 1], ids=["same node", "another node"])
 @simulated
 async def test_a_flood_gives_way_to_light_traffic_while_it_lasts(case):
@@ -326,6 +327,7 @@ async def stub_put(cluster, nodes, size):
     return "refused"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(
     ("limits", "count"),

@@ -73,6 +73,7 @@ def run(tmp_path, check):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [b"k7", b"k3"], ids=["split", "merge"])
 def test_a_paged_delete_misses_nothing_if_shards_change_between_its_parts(tmp_path, monkeypatch, cut):
     """Its late repeat deletes no later write, although the parts are different then."""

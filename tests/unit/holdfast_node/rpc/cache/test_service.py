@@ -96,6 +96,7 @@ def test_a_header_contains_node_level_and_token(tmp_path: Path) -> None:
     on_node(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "request_message", "code", "reason", "field"),
     [
@@ -366,6 +367,7 @@ def test_a_repeat_by_the_grpc_client_needs_a_request_id(tmp_path: Path) -> None:
     assert (problem.field, problem.outcome) == ("request_id", Outcome.UNKNOWN)
 
 
+@pytest.mark.slow
 def test_refused_calls_are_freed_without_the_garbage_collector(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

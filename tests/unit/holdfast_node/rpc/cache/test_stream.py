@@ -211,6 +211,7 @@ def test_a_retry_takes_effect_once(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "field"),
     [
@@ -385,6 +386,7 @@ def test_large_values_are_split_over_responses(tmp_path: Path) -> None:
     on_stream(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_after_a_half_close_all_frames_are_answered(tmp_path: Path) -> None:
     """Then the stream ends with OK."""
 

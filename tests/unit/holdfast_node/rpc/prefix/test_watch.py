@@ -87,6 +87,7 @@ def test_a_snapshot_and_later_changes_cover_64_hashed_shards(tmp_path: Path) -> 
     on_a_node(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_an_exact_watch_has_one_key_and_one_shard(tmp_path: Path) -> None:
     """In its snapshot, and after it has resumed. The longest key has a range that ends with one more byte."""
 
@@ -107,6 +108,7 @@ def test_an_exact_watch_has_one_key_and_one_shard(tmp_path: Path) -> None:
     on_a_node(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_exact_watches_share_feeds(tmp_path: Path) -> None:
     """Each still gets only its key, and a watch of a prefix never reads the feed of a single key."""
 
@@ -129,6 +131,7 @@ def test_exact_watches_share_feeds(tmp_path: Path) -> None:
     on_a_node(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_options_shape_the_events_and_the_point_advances_without_events(tmp_path: Path) -> None:
     """Otherwise changes of other keys would push a quiet prefix's point out of the history."""
 
