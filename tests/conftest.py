@@ -25,11 +25,14 @@ from hypothesis import HealthCheck, settings
 from tests import warm
 from tests.waiting import waiting_tasks
 
-SLOW_FOLDERS = [
-    Path(__file__).parent / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")
-]
+TESTS = Path(__file__).parent
+SLOW_FOLDERS = [TESTS / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")]
 SLOW_FILE = re.compile(rb"(?m)^pytestmark = .*pytest\.mark\.(slow|skipif)\b")
-FIRST_FOLDERS = ("clients", "release", "sim", "console", "integration", "virtual", "property")
+# The tests of "rpc", "requests" and "transport" mostly wait, and would leave the cores idle at the end.
+FIRST_FOLDERS = (
+    *("clients", "release", "sim", "console", "integration", "virtual"),
+    *("rpc", "requests", "transport", "property"),
+)
 QUICK = "not slow"
 GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
 
@@ -96,9 +99,14 @@ def is_in_slow_folder(path: Path) -> bool:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Puts the long files first and the unit tests last, so that all workers end at about the same time."""
-    ranks = {name: rank for rank, name in enumerate(FIRST_FOLDERS)}
-    items.sort(key=lambda item: ranks.get(item.path.parent.name, len(ranks)))
+    """Puts the long files first and the short ones last, so that all workers end at about the same time."""
+    items.sort(key=lambda item: rank_of(item.path))
+
+
+@cache
+def rank_of(path: Path) -> int:
+    folders = Path(os.path.relpath(path, TESTS)).parts
+    return next((rank for rank, name in enumerate(FIRST_FOLDERS) if name in folders), len(FIRST_FOLDERS))
 
 
 @pytest.hookimpl(wrapper=True)

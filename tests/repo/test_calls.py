@@ -30,8 +30,11 @@ SERVING = {
 
 def names_a_method(node: ast.AST) -> bool:
     """Whether it is a call with an argument like "GetMap", "Placement/GetMap" or a path made of parts."""
-    if not isinstance(node, ast.Call) or ast.unparse(node.func).rpartition(".")[2] in SERVING:
+    if not isinstance(node, ast.Call):
         return False
+    match node.func:
+        case ast.Name(id=name) | ast.Attribute(attr=name) if name in SERVING:
+            return False
     for given in (*node.args, *(each.value for each in node.keywords)):
         if isinstance(given, ast.Constant) and isinstance(given.value, str):
             if " " not in given.value and given.value.rpartition("/")[2] in METHODS:

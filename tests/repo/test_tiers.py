@@ -42,7 +42,9 @@ def test_a_file_that_skips_has_slow_tests():
     def uses(path, *names):
         return any(isinstance(node, ast.Attribute) and node.attr in names for node in nodes(path))
 
-    files = (path for path in scripts_of_tests() if path.name.startswith("test_"))
+    files = (
+        path for path in scripts_of_tests() if path.name.startswith("test_") and "skip" in path.read_text()
+    )
     skipping = (path for path in files if not is_in_slow_folder(path) and uses(path, "skip", "importorskip"))
 
     assert [shown(path) for path in skipping if not uses(path, "slow")] == []
