@@ -22,6 +22,7 @@ from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import row_count
+from holdfast_node.quotas.tenants.rates import Bucket
 from holdfast_node.rpc.cache.call_gets import CallGets
 from holdfast_node.rpc.cache.frame_gets import FrameGets, Sorted
 from holdfast_node.shard.gets import Gets, Miss
@@ -34,6 +35,7 @@ from tests.virtual.scenarios import SEED, with_cluster
 from tests.virtual.stubs import error_in
 from tests.virtual.world import until
 
+SPACE = "limited"
 HOUR_MS = 3_600_000
 HEARD_S = 0.3
 """By then a follower has had two heartbeats."""
@@ -436,3 +438,56 @@ async def test_a_session_read_without_a_token_is_linearizable_on_a_stream(cluste
 
         assert (served.results[0].value, served.level) == (b"v", Level.LINEARIZABLE)
         assert refused.results[0].error.reason == Reason.NOT_LEADER
+
+
+# ---- rate limits ----
+
+
+@contextmanager
+def charged_operations():
+    """Collects what the nodes take from a limit on operations, and what they return to it."""
+    amounts, take = [], Bucket.take
+
+    def taking(bucket, amount, now):
+        if bucket.name == "operations_per_s":
+            amounts.append(amount)
+        take(bucket, amount, now)
+
+    with patch.object(Bucket, "take", taking):
+        yield amounts
+
+
+async def beside_limited_shard(cluster, **settings):
+    """Creates a namespace with a rate limit. Returns the number of a node that does not lead its shard."""
+    await cluster.create(SPACE, limits={"operations_per_s": 3000}, **settings)
+    (shard,) = await cluster.shards(SPACE)
+    return cluster.others(await cluster.leader(shard.group))[0].number
+
+
+@with_cluster()
+async def test_a_get_that_a_follower_passes_to_the_leader_counts_once_against_a_rate_limit(cluster):
+    follower = await beside_limited_shard(cluster)
+    stubs = cluster.stubs(follower)
+    await stubs.put("k", "v", namespace=SPACE)
+    await asyncio.sleep(HEARD_S)
+
+    with behind(follower, is_silent=False), charged_operations() as amounts:
+        response = await stubs.get("k", namespace=SPACE)
+
+    assert response.header.node != follower
+    assert sum(amounts) == 1
+
+
+@with_cluster()
+async def test_rows_that_the_answer_of_another_node_lacks_count_once_against_a_rate_limit(cluster):
+    """That answer ends with the value that reaches 1 MiB. The other rows take the general path."""
+    stubs = cluster.stubs(await beside_limited_shard(cluster, replicas=1))
+    keys = [b"k%d" % n for n in range(12)]
+    for key in keys:
+        await stubs.put(key.decode(), "v" * 150_000, namespace=SPACE)
+
+    with charged_operations() as amounts:
+        response = await stubs.cache.GetMany(pb.GetManyRequest(namespace=SPACE, keys=keys))
+
+    assert not response.failed
+    assert sum(amounts) == len(keys)

@@ -11,6 +11,7 @@ Invariants:
 - This path makes one attempt. A get that it cannot answer takes the general path, which retries it and makes
   its error. Only one without time for that, or refused by a limit, gets the error of this attempt.
 - If permissions may have changed while a get waited, the general path checks them again.
+- A get counts once against a rate limit. The general path charges it again, so the first charge is refunded.
 """
 
 from __future__ import annotations
@@ -252,13 +253,18 @@ class CallGets(ABC):
                     batch.left += 1
                     continue
                 else:
-                    for get in gets.rows:
-                        get.call.was_tried |= miss is Miss.UNPROVEN
-                        self._pass_on(get)
+                    self._pass_missed_on(batch, gets.rows, miss, now)
             except Exception as defect:  # noqa: BLE001 - it is logged
                 self._fail_by_defect(gets.rows, defect)
             self._end(batch)
         context.stages.soon(COUNT, partial(self._count, served, now))
+
+    def _pass_missed_on(self, batch: _Batch, rows: list[Get], miss: Miss, now: float) -> None:
+        if batch.piece is not None:
+            batch.tenant.rates.refund(len(rows), now)
+        for get in rows:
+            get.call.was_tried |= miss is Miss.UNPROVEN
+            self._pass_on(get)
 
     def _count(self, served: dict[_Batch, list[Gets]], now: float) -> None:
         for batch, each in served.items():
@@ -336,16 +342,23 @@ class CallGets(ABC):
         together.end()
         if isinstance(outcome, HoldfastError):
             for get in rows:
-                if columns.may_go_on(get.call, outcome, self._context.now()):
+                if not columns.may_go_on(get.call, outcome, self._context.now()):
+                    self._refuse(asking, [get], outcome)
+                elif outcome.reason is Reason.BUSY:  # possibly from the queue, which has then charged nothing
                     self._pass_on(get)
                 else:
-                    self._refuse(asking, [get], outcome)
+                    self._pass_charged_on(asking, get)
             return
         many = outcome.result.many
         count = len(many.revisions)  # a GetMany ends with the value that reaches 1 MiB
         found = zip(many.revisions[:], many.values[:], many.ttl_ms[:], strict=True)
         self._answer(asking, rows[:count], found, self._header_of(outcome.answers), outcome.answers)
-        self._pass_all_on(rows[count:])
+        for get in rows[count:]:
+            self._pass_charged_on(asking, get)
+
+    def _pass_charged_on(self, asking: Asking, get: Get) -> None:
+        self._context.tenants.of(asking.namespace).rates.refund(1, self._context.now())
+        self._pass_on(get)
 
     def _refuse(self, asking: Asking, rows: list[Get], problem: HoldfastError) -> None:
         self._context.count_refusal(asking.namespace, problem, len(rows))
