@@ -12,13 +12,14 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
 
 import grpc
 import pytest
-from holdfast.errors import Reason
+from holdfast.errors import ConditionFailedError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import access_pb2
 from holdfast.v1 import cache_pb2 as pb
@@ -383,3 +384,23 @@ def test_these_tests_find_a_planted_bug(bug):
 
     assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
     assert "AssertionError" in ended.stdout
+
+
+@with_cluster()
+async def test_a_failed_condition_names_the_revision_once_or_says_that_the_key_is_absent(cluster):
+    client = await cluster.client()
+    revision = (await client.put("k", "5")).revision
+    refused = {
+        f"the key's revision is {revision}, not 70": partial(client.put, "k", "v", if_revision=70),
+        f"the key exists (present revision {revision})": partial(client.put, "k", "v", if_absent=True),
+        "the key does not exist": partial(client.put, "none", "v", if_present=True),
+        "the key does not exist, so its revision is not 70": partial(client.delete, "none", if_revision=70),
+        "the sum 1 is outside 2..3 (the key does not exist)": partial(
+            client.increment, "none", minimum=2, maximum=3
+        ),
+    }
+
+    for message, write in refused.items():
+        with pytest.raises(ConditionFailedError) as caught:
+            await write()
+        assert caught.value.message == message

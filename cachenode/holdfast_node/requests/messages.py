@@ -27,6 +27,7 @@ from holdfast_node.cache.results import ChangePage, OpResult
 from holdfast_node.requests.field_count import TooManyFieldsError, parse, varint_at
 
 _SEQUENCE_TAG = 0x08
+_REVISION_IS, _ABSENT = "the key's revision is", "the key does not exist"
 _REASON_TEXT = {
     Reason.CONDITION_FAILED: "the condition did not hold",
     Reason.WRONG_TYPE: "the stored value is not what the operation needs",
@@ -70,8 +71,8 @@ def error_of(result: OpResult) -> HoldfastError:
     reason = Reason(result.error)
     outcome = None if reason is Reason.PREVIOUS_NOT_KEPT else Outcome.REFUSED
     message = result.message or _REASON_TEXT.get(reason, reason.name)
-    if reason is Reason.CONDITION_FAILED:
-        message += f" (present revision {result.revision})"
+    if reason is Reason.CONDITION_FAILED and not result.field:  # with a field, it is not about a key
+        message = _with_state_of_key(message, result.revision)
     return error(
         reason,
         message,
@@ -80,6 +81,14 @@ def error_of(result: OpResult) -> HoldfastError:
         retry_after_ms=result.retry_after_ms,
         revision=result.revision,
     )
+
+
+def _with_state_of_key(message: str, revision: int) -> str:
+    """Makes a message of cache/operations.py name the key's revision once, or say that it is absent."""
+    if revision:
+        return message if message.startswith(_REVISION_IS) else f"{message} (present revision {revision})"
+    message = message.replace(f"{_REVISION_IS} 0, not", f"{_ABSENT}, so its revision is not")
+    return message if message.startswith(_ABSENT) else f"{message} ({_ABSENT})"
 
 
 # ---- tokens -----------------------------------------------------------------------
