@@ -240,8 +240,9 @@ class Writes:
             self._settle(write, busy, group.applied_index)
         elif self._queue and (waits := now - self._queue[0].began) > WAIT_SHARE * (deadline - now):
             late = (
-                f"the write would wait too long: {self.queue_operations} operations are queued in this shard,"
-                f" the first for {waits:.2f} s"
+                f"the write would wait too long for the {max(0, 1000 * (deadline - now)):.0f} ms that it has"
+                f" left: {self.queue_operations} operations are queued in this shard, the first for"
+                f" {1000 * waits:.0f} ms"
             )
             busy = error(Reason.BUSY, late, retry_after_ms=min(RETRY_AFTER_MS_MAX, int(1000 * waits)))
             self._settle(write, busy, group.applied_index)

@@ -63,7 +63,8 @@ REST_S_MAX: Final = 2.0
 """A refusal is followed by a rest, this many times as long as it took, and at most this long."""
 _BEYOND_SHARE: Final = error(
     Reason.BUSY,
-    "the namespace has sent more than its share of this node, which others use too",
+    "the request could not start within half of its timeout: either the timeout is too short, or the"
+    " namespace has sent more than its share of this node",
     retry_after_ms=int(1000 * LIMIT_WAIT_S),
 )
 LIGHT_S: Final = 0.5

@@ -256,6 +256,7 @@ def test_a_frame_that_would_wait_too_long_is_busy() -> None:
 
     assert error_of(impatient).reason is Reason.BUSY
     assert error_of(impatient).retry_after_ms == 1_000
+    assert "too long for the 19000 ms that it has left" in error_of(impatient).message
     assert patient == []
 
 

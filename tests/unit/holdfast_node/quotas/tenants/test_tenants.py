@@ -403,6 +403,7 @@ async def test_a_shard_that_does_not_answer_does_not_stop_its_namespace():
 
     await cluster.send(0, count=40_960, answer_s=math.pi, timeout_s=0.2).done.wait()
     assert "more than its share" in cluster.refusals[0].message
+    assert "half of its timeout" in cluster.refusals[0].message
 
 
 @simulated
