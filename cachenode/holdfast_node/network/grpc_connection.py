@@ -43,6 +43,7 @@ _MAJORITY = MAJORITY_METADATA.encode()
 _OF_ONE_CALL: Final = frozenset((
     _NODE, _FORWARDED, _NAMESPACE, _MAJORITY, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
+"""Headers that are never remembered. Add every header that `_describe` looks for, or it is ignored."""
 
 
 class _Checked(NamedTuple):

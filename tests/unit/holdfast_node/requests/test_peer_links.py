@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+from holdfast._shared.link import liveness
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
@@ -253,6 +254,19 @@ def test_an_unresponsive_node_is_given_up(welcomes: bool, monkeypatch: pytest.Mo
         monkeypatch.setattr(peer_links, "BACKLOG_S", 0.05)
 
     assert with_peer(Peer(welcomes=welcomes, pongs=None), first_loss) == ([welcomes] * 2, True)
+
+
+def test_the_next_link_to_a_node_that_was_given_up_waits_longer() -> None:
+    """Otherwise a node that is busy with a large answer would be given up at the same point of each retry."""
+    peer = Peer(pongs=None)
+
+    async def scenario(node: Node) -> float:
+        await first_loss(node)
+        links = node.gateway.batches.links
+        links.probe(peer.address)
+        return links._links[peer.address, links.session].liveness._patience(liveness.PONG_S)
+
+    assert with_peer(peer, scenario) > liveness.PONG_S
 
 
 def test_an_unreachable_address_is_a_refusal() -> None:
