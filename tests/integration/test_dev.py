@@ -47,6 +47,7 @@ def test_a_cluster_starts_again_without_its_removed_node(tmp_path):
         assert cluster.run("node", "drain", "1", "--wait", *others).returncode == 0
         assert cluster.run("node", "remove", "1", *others).returncode == 0
         eventually((tmp_path / "node-1/data/removed").exists, "node 1 learns of its removal")
+        assert "next start" in cluster.said("node 1 was removed from the cluster")
     with dev(tmp_path, base) as cluster:
         assert [node["id"] for node in cluster.facts["nodes"]] == [2, 3, 4]
         assert httpx.get(cluster.facts["console"], trust_env=False).status_code == 200

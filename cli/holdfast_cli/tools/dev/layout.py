@@ -125,8 +125,13 @@ def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
     return stored._replace(
         base_port=requested.base_port or stored.base_port,
         secure=requested.secure or stored.secure,
-        removed=frozenset(n for n in stored.node_ids() if (node_home(folder, n) / REMOVED_FILE).exists()),
+        removed=frozenset(n for n in stored.node_ids() if is_removed(folder, n)),
     )
+
+
+def is_removed(folder: Path, node: int) -> bool:
+    """Whether the node has learned that it was removed from the cluster."""
+    return (node_home(folder, node) / REMOVED_FILE).exists()
 
 
 _ADVICE = ". Leave the option out, choose another --data, or delete the directory"

@@ -40,6 +40,7 @@ SLOW_S = 10.0
 STOP_S = 10.0
 PROBE_EVERY_S = 0.05
 PROBE_TIMEOUT_S = 1.0
+REMOVAL_EVERY_S = 1.0
 WORKER = 0  # in place of the id of a node
 PAUSE_LAST_S = 10.0
 LOG_LINES_SHOWN = 15
@@ -99,8 +100,10 @@ class Supervisor:
                 for node in self.node_ids:
                     self._start(node)
                 work = self._tasks.create_task(self._when_ready(beside))
+                removals = self._tasks.create_task(self._report_removals())
                 await self._stopping.wait()
                 work.cancel()
+                removals.cancel()
         except* (CommandError, HoldfastError) as failures:
             failed = failures
             while isinstance(failed, BaseExceptionGroup):
@@ -157,6 +160,18 @@ class Supervisor:
             self._report(f"{_name(node)} (pid {process.pid}) {end}; restarting it{when}{why}")
 
         await children.keep_running(lambda: self._spawn(node), died, self._stopping, PAUSE_LAST_S)
+
+    async def _report_removals(self) -> None:
+        """A removed node closes its ports but does not exit, so only its data directory shows the removal."""
+        members = set(self.node_ids)
+        while members:
+            await asyncio.sleep(REMOVAL_EVERY_S)
+            for node in [node for node in sorted(members) if dev_layout.is_removed(self._folder, node)]:
+                members.remove(node)
+                self._report(
+                    f"node {node} was removed from the cluster: {self._shape.address(node)} no longer serves,"
+                    " and the next start leaves the node out"
+                )
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
         environment = {
