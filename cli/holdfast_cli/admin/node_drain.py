@@ -77,12 +77,13 @@ async def _plans_using(admin: Connection, own: Collection[int]) -> tuple[int, ..
     )
 
 
-def wait_until_drained(options: Options, node: int | str, own: Collection[int]) -> DrainState:
+def wait_until_drained(options: Options, node: int | str, draining: Collection[Node]) -> DrainState:
     """Returns when the nodes can be removed. Raises CommandError when another command ended the drain.
 
-    node: as the operator has named them.
+    node: as the operator has named them. draining: as they were when the drain began.
     """
-    most, name = 0, f"node {node}" if isinstance(node, int) else node
+    own, most = {each.id for each in draining}, sum(each.replicas for each in draining)
+    name = f"node {node}" if isinstance(node, int) else node
 
     def step_of(state: DrainState) -> Step:
         nonlocal most
@@ -117,6 +118,9 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
     """Moves all replicas off a node, or off all nodes of a host, to decommission it.
 
     A draining node gets no new replicas. `holdfast node uncordon` cancels the drain.
+
+    With --wait, the command returns when the node can be removed: it has no replicas, and no plan uses it any
+    more. The progress also counts its replica of the placement group, if it has one.
     """
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)
@@ -130,7 +134,7 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
         print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
         return
     remark(options, changed.explanation or f"node {node} is draining")
-    state = wait_until_drained(options, node, {node})
+    state = wait_until_drained(options, node, [changed.node])
     text = f"node {node} has no replicas"
     print_change(options, node_fields(next(iter(state.nodes), changed.node)), text, text, dry_run=False)
     remark(options, f"to remove it from the cluster: holdfast node remove {node}")
@@ -144,7 +148,7 @@ def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> No
         hosts.print_changed(options, name, changed, what, *warnings, dry_run=dry_run)
         return
     warn(options, *warnings)  # now, while the drain can be cancelled
-    state = wait_until_drained(options, name, {node.id for node in changed})
+    state = wait_until_drained(options, name, changed)
     for_json = warnings if options.is_json else []
     hosts.print_changed(options, name, state.nodes or changed, "has no replicas", *for_json, dry_run=False)
     remark(options, f"to remove it from the cluster: holdfast node remove {name}")

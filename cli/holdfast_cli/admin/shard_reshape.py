@@ -179,6 +179,9 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
     """Transfers the leadership of a shard to another replica.
 
     The command returns once the new leader has taken over.
+
+    If the transfer leaves the leaders unbalanced, the planner may undo it immediately. To prevent that, run
+    `holdfast plan pause balance` first.
     """
     if dry_run:
         _print_transfer(options, shard, to_node)

@@ -68,6 +68,13 @@ def test_a_drain_ends_when_neither_the_map_nor_the_count_has_a_replica():
     assert "holdfast node remove 3" in result.stderr
 
 
+def test_the_total_includes_the_replicas_that_moved_before_the_first_poll():
+    service = Draining((False, 2, True), (False, 0, True))
+    service.scripts["SetNode"] = pb.SetNodeResponse(node=pb.Node(id=3, incarnation=5, replicas=4))
+
+    assert "draining node 3: 2 of 4 replicas left" in drain(service).stderr
+
+
 def test_a_drain_waits_for_the_plan_that_has_moved_the_last_replica():
     """The map changes before the plan ends. Until then the old replica is kept, and `node remove` refuses."""
     retiring = plan(pb.Plan.PHASE_RETIRE, sources=[shard()], targets=[without_node_3()])
