@@ -219,10 +219,16 @@ def _check_bounds(increment: Any, field: str) -> None:
 
 
 def _check(asked: Any, old: Record | None) -> None:
-    present = old.revision if old else 0
-    if asked.HasField("if_revision") and asked.if_revision != present:
-        message = f"the key's revision is {present}, not {asked.if_revision}"
-        raise Refused(Reason.CONDITION_FAILED, message, present)
+    if asked.HasField("if_revision"):
+        _check_revision(asked.if_revision, old)
+
+
+def _check_revision(wanted: int, old: Record | None) -> None:
+    if old is None and wanted:
+        raise Refused(Reason.CONDITION_FAILED, f"the key does not exist, so its revision is not {wanted}")
+    if old is not None and old.revision != wanted:
+        message = f"the key's revision is {old.revision}, not {wanted}"
+        raise Refused(Reason.CONDITION_FAILED, message, old.revision)
 
 
 def _get(_: Any, old: Record | None, result: wire.Result, __: int, now_ms: int) -> Change:
@@ -253,10 +259,7 @@ def _delete(asked: Any, old: Record | None, result: wire.Result, _: int, __: int
 
 
 def _cas(asked: Any, old: Record | None, _: wire.Result, revision: int, now_ms: int) -> Change:
-    present = old.revision if old else 0
-    if asked.revision != present:
-        message = f"the key's revision is {present}, not {asked.revision}"
-        raise Refused(Reason.CONDITION_FAILED, message, present)
+    _check_revision(asked.revision, old)
     value = ending_with(asked.value, revision) if asked.ends_with_revision else asked.value
     return True, Record(value, revision, now_ms + asked.ttl_ms if asked.ttl_ms else 0)
 

@@ -67,8 +67,8 @@ type CacheClient interface {
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
 	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 	//
-	// Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-	// must make the checks listed in docs/design/jobs.md yourself.
+	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+	// directly, you must make the checks listed in docs/design/jobs.md yourself.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
 	// error contains the current revision.
@@ -271,8 +271,8 @@ type CacheServer interface {
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
 	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 	//
-	// Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-	// must make the checks listed in docs/design/jobs.md yourself.
+	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+	// directly, you must make the checks listed in docs/design/jobs.md yourself.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
 	// error contains the current revision.

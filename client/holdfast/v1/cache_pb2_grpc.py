@@ -148,8 +148,8 @@ class CacheServicer(object):
         """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
         0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
-        Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-        must make the checks listed in docs/design/jobs.md yourself.
+        In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+        directly, you must make the checks listed in docs/design/jobs.md yourself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

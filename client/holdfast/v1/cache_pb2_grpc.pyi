@@ -62,8 +62,8 @@ class CacheStub:
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
     0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
-    Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-    must make the checks listed in docs/design/jobs.md yourself.
+    In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+    directly, you must make the checks listed in docs/design/jobs.md yourself.
     """
     CompareAndSet: _grpc.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]
     """Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
@@ -132,8 +132,8 @@ class CacheAsyncStub(CacheStub):
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
     0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
-    Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-    must make the checks listed in docs/design/jobs.md yourself.
+    In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+    directly, you must make the checks listed in docs/design/jobs.md yourself.
     """
     CompareAndSet: _aio.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]  # type: ignore[assignment]
     """Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
@@ -217,8 +217,8 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
         0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
-        Range deletes are refused in the namespace `holdfast.jobs`. If you write or delete the keys of a job directly, you
-        must make the checks listed in docs/design/jobs.md yourself.
+        In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
+        directly, you must make the checks listed in docs/design/jobs.md yourself.
         """
 
     @_abc_1.abstractmethod
