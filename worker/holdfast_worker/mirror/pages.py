@@ -34,6 +34,8 @@ PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
 SWEEP_REST: Final = 9
 """So a full mirror takes the pages that do not fit for a tenth of the time at most."""
+SWEEP_REST_S_MAX: Final = 30.0
+"""But a sweep may have been slow only because it met an outage."""
 
 
 class Pace(NamedTuple):
@@ -147,7 +149,7 @@ class Pages:
             return  # the page that waits will meet it too
         finally:
             now = time.monotonic()
-            self._sweep_at = now + SWEEP_REST * (now - began)
+            self._sweep_at = now + min(SWEEP_REST * (now - began), SWEEP_REST_S_MAX)
 
     async def _apply(self, page: ChangePage) -> None:
         asked_ms = int(1000 * page.asked_at + self._clock_offset_ms)

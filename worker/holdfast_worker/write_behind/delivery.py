@@ -43,8 +43,10 @@ GAP_S: Final = 0.02
 FULL_ROWS: Final = 1000
 IDLE_S: Final = 1.0
 """After so long without a change, the job writes its notes once more, and then leaves the database alone."""
-SWEEP_PAUSE: Final = 30
-"""The pause after a search for marks that can go is so many times as long as the search."""
+SWEEP_S: Final = 30.0
+"""The longest pause after a search for marks that can go. A search may have been slow due to an outage."""
+MARKS_MAX, SWEEP_REST = 100, 10
+"""With so many marks the job searches sooner: after a pause that is so many times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
 """Between these limits, the pause after a pass is twice as long as the pass."""
 DUE_MAX: Final = 16
@@ -243,7 +245,9 @@ class Delivery:
                     async for page in pages_of(self._client, self._consumer, refused=True):
                         self._sweep.saw(page.changes)
                     self._table.marks -= self._sweep.end_scan(page.complete_ms)
-            await asyncio.sleep(max(IDLE_S, SWEEP_PAUSE * (time.monotonic() - began)))
+            await asyncio.sleep(min(max(IDLE_S, SWEEP_REST * (time.monotonic() - began)), SWEEP_S))
+            while len(self._table.marks) < MARKS_MAX and time.monotonic() < began + SWEEP_S:  # noqa: ASYNC110
+                await asyncio.sleep(IDLE_S)
 
     async def retry_put_off(self) -> None:
         """Makes passes while changes arrive or are put off. It runs until it is cancelled."""

@@ -7,7 +7,10 @@ from types import SimpleNamespace
 
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
+from holdfast_worker.mirror import pages as module
 from holdfast_worker.mirror.pages import Pace, Pages
+
+from tests.virtual.world import run
 
 
 def page(name, start, following):
@@ -46,3 +49,26 @@ def test_a_full_mirror_gets_the_deletions_behind_a_page_that_does_not_fit():
     asyncio.run(asyncio.wait_for(pages.follow(Pace(0, 0)), 10))
 
     assert (applied, confirmed, pages.problems) == (["deletions", "puts"], ["deletions"], {})
+
+
+def test_an_outage_during_a_sweep_does_not_postpone_the_next_one_for_long(monkeypatch):
+    async def scenario(_world):
+        clock, sweeps = asyncio.get_running_loop().time, asyncio.Queue()
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=clock))
+
+        async def apply(*_):
+            raise error(Reason.OUT_OF_SPACE, "full")
+
+        async def take(_consumer, start):
+            sweeps.put_nowait(clock())
+            await asyncio.sleep(20)
+            raise error(Reason.DEADLINE, "the shard is down")
+
+        source = SimpleNamespace(client=SimpleNamespace(changes=SimpleNamespace(take=take)))
+        pages = Pages(source, SimpleNamespace(apply=apply), None)
+        task = asyncio.create_task(pages._insist(page("puts", b"", b"")))
+        first, second = await sweeps.get(), await sweeps.get()
+        task.cancel()
+        return second - first - 20
+
+    assert 29 < run(scenario) < 33
