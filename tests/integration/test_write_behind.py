@@ -7,7 +7,7 @@ import json
 import math
 import sqlite3
 import sys
-from contextlib import aclosing, asynccontextmanager, closing, suppress
+from contextlib import aclosing, asynccontextmanager, closing, contextmanager, suppress
 
 import holdfast
 import pytest
@@ -62,18 +62,25 @@ class Site:
         eventually(is_shown, f"job {name} is {phase} with {text!r}")
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory):
-    home = tmp_path_factory.mktemp("write-behind")
+@contextmanager
+def started(home, path):
+    """Yields a site with its own node and worker. path: of the database."""
     with closing(ProcessCluster(home, nodes=1)) as cluster:
         cluster.start(init=True)
-        made = Site(cluster, home / "rows.db")
+        made = Site(cluster, path)
         words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url]
         with warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER) as worker:
             try:
                 yield made
             finally:
                 worker.terminate()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    home = tmp_path_factory.mktemp("write-behind")
+    with started(home, home / "rows.db") as made:
+        yield made
 
 
 def stored(client, key, value):
@@ -701,6 +708,32 @@ def test_an_idle_job_leaves_the_database_alone(site):
             await client.changes.wait("k", (await client.put("k", "v")).revision)
 
     in_this_process(site, "idle", act)
+
+
+@pytest.mark.parametrize("name", ["child", "grandchild"])
+def test_a_job_without_changes_does_not_hold_up_a_job_of_another_cluster(site, tmp_path, name):
+    """That one cannot read its queue, and needs it even if a table without a job lies between them."""
+    top, cascade = f"above_{name}", "ON DELETE CASCADE"
+    site.sql(f"CREATE TABLE {top} (key TEXT PRIMARY KEY, value TEXT)")
+    site.sql(f"CREATE TABLE {top}_2 (key TEXT PRIMARY KEY, value TEXT REFERENCES {top} {cascade})")
+    parent = top if name == "child" else f"{top}_2"
+    site.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value TEXT REFERENCES {parent} {cascade})")
+    site.sql(f"INSERT INTO {top} VALUES ('a', '')")
+
+    async def act(run):
+        job, rounds = write_behind.WriteBehind(run), asyncio.Queue()
+        on_round = job._on_round
+        job._on_round = lambda ended: rounds.put_nowait(ended) or on_round(ended)
+        async with running(job):
+            for _ in range(8):  # enough to become idle
+                await rounds.get()
+            await asyncio.to_thread(client.remove, "a")
+            await asyncio.to_thread(client.changes.wait, "a", timeout_s=20)
+
+    with started(tmp_path, site.path) as other, other.client(top) as client:
+        other.run(f"write-behind create {top} -n {top} --table {top}")
+        in_this_process(site, name, act)
+    assert site.sql(f"SELECT * FROM {top}") == []
 
 
 def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):

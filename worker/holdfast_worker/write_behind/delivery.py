@@ -289,7 +289,7 @@ class Delivery:
                 await self._store((), {})  # somebody waits for the notes
         # A job of another cluster cannot see that this one is idle.
         is_watched = any(
-            self._peers.is_foreign(positions[name]) for name in neighbours.linked & positions.keys()
+            self._peers.is_foreign(positions[name]) for name in neighbours.dependants & positions.keys()
         )
         return self.order.is_waiting or is_watched
 

@@ -13,7 +13,7 @@ from typing import Final
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
-from holdfast_worker.write_behind.database.links import Event, Name, escapable, is_in_cycle, reach
+from holdfast_worker.write_behind.database.links import Event, Name, ancestors, escapable, is_in_cycle, reach
 from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import POSITIONS, Position, positions_in
@@ -33,6 +33,7 @@ class Neighbours:
         ended: the terms of positions whose jobs no longer exist.
         unclaimed: used as the positions of jobs that have never run.
         linked: the tables that it may need or change by foreign keys.
+        dependants: the tables whose changes may have to wait for its own, also through a chain of cascades.
         is_in_cycle: its removals may, by way of other tables or not, have to wait for its own.
         escapes: the tables from whose cascades its writes may take rows, unless it accepts that.
         doubts_parents: a transaction has failed, perhaps for the parents of many rows.
@@ -58,6 +59,7 @@ class Neighbours:
         self._parents = frozenset(link.parent for link in links if link.child == own)
         self._visible_parents = [link for link in links if link.child == own and link.is_visible]
         self.linked = self._parents | self._of_removal.tables | self._of_write.tables
+        self.dependants = self.linked | ancestors(links, own)
         self.is_in_cycle = is_in_cycle(links, own)
         mapping = self._mapping
         accepts = "late-removals" in (mapping.accepts or ())

@@ -61,9 +61,16 @@ def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fil
     return found
 
 
+def ancestors(links: Sequence[Link], table: Name) -> set[Name]:
+    """The tables that this one refers to, by way of other tables or not."""
+    found: set[Name] = set()
+    while more := {link.parent for link in links if link.child == table or link.child in found} - found:
+        found |= more
+    return found
+
+
 def is_in_cycle(links: Sequence[Link], table: Name) -> bool:
-    """Whether the table refers to itself, by way of other tables or not."""
-    return table in reach([link._replace(deletes=True) for link in links], table, None).tables
+    return table in ancestors(links, table)
 
 
 def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
