@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from django.conf import UserSettingsHolder, global_settings, settings
 from holdfast.django import HoldfastCache, _backend
 from holdfast.patterns._outages.callers import caller_of
 from holdfast.patterns._outages.cluster import Cluster
-from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, RECENT_MS
 
 from tests.virtual.scenarios import with_cluster
+from tests.virtual.world import until
 
 FAULTS = ["pause", "kill", "lose_power"]
 BEFORE = {"old": 1, "deleted": 1, "counter": 1, "touched": 1, "user:1:a": 1, "user:1:b": 1}
@@ -33,13 +35,15 @@ def worker(monkeypatch):
     """Makes the backend of a new process. Its client runs on the virtual loop, not in a thread."""
     monkeypatch.setattr(_backend, "caller_of", lambda client, **_: caller_of(client, blocks=False))
 
-    async def start(cluster):
+    async def start(cluster, follows=False):
         monkeypatch.setattr(_backend, "_known", {})
-        cache = HoldfastCache(cluster.endpoints, {"OPTIONS": {"FOLLOW_TRANSACTIONS": False}})
+        cache = HoldfastCache(cluster.endpoints, {"OPTIONS": {"FOLLOW_TRANSACTIONS": follows}})
         cache._alias.client = await cluster.client(timeout_s=5, wait=False)
         return cache
 
-    return start
+    before, settings._wrapped = settings._wrapped, UserSettingsHolder(global_settings)
+    yield start
+    settings._wrapped = before
 
 
 async def connected(worker, cluster):
@@ -88,6 +92,31 @@ async def test_reads_do_not_wait_for_an_election(cluster, worker):
 
     reads = [cache.aget("k"), cache.aget_or_set("k", lambda: 2), cache.akeys("*")]
     assert await seconds_of(cluster, asyncio.gather(*reads)) < 1.2 * CACHE_TIMEOUT_S
+
+
+@pytest.mark.parametrize("follows", [None, True, False])
+@with_cluster()
+async def test_a_new_process_does_not_wait_in_full_again_when_it_gets_the_map(cluster, worker, follows):
+    """Its read has given up without a map. During the load one node returns with the map, and then stalls."""
+    await connected(worker, cluster)
+    for node in cluster.nodes.values():
+        node.kill()
+    cache = await worker(cluster, follows)
+
+    async def restart():
+        cluster.nodes[1].start()
+        await until(lambda: Cluster.of(cache.client).shards.group_of(b"k"), "the client has the map")
+        cluster.nodes[1].pause()
+        await asyncio.sleep(RECENT_MS / 1000)
+
+    async def load():
+        loads_s.append(await seconds_of(cluster, restart()))
+        return 2
+
+    loads_s = []
+    total_s = await seconds_of(cluster, cache.aget_or_set("k", load))
+
+    assert total_s - loads_s[0] < 1.5 * CACHE_TIMEOUT_S
 
 
 @pytest.mark.slow

@@ -125,6 +125,8 @@ class Shards:
         """How long to wait for a shard. Each that has just gone down shortens it, so the sum stays small."""
         if self.down and elapsed_ms() < self._recent_until_ms:
             wanted_s = max(LIMIT_S_MIN, wanted_s / 3 ** min(self._recent, 10))
+        elif 0 in self.down and len(self.down) == 1 and not self._answering:
+            wanted_s = max(LIMIT_S_MIN, wanted_s / 3)  # the outage began before the map came, and goes on
         return min(wanted_s, self._client.timeout_s)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
