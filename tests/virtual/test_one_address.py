@@ -349,3 +349,33 @@ async def test_a_round_trip_of_600_ms_costs_no_connection(cluster):
 
     await client.put("k", "w")
     assert not [line for line in cluster.world.log if "lost node" in line]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_put", [True, False], ids=["put", "get"])
+@with_cluster()
+async def test_a_large_value_passes_a_slow_link(cluster, is_put):
+    """The node seems silent for the ten seconds that the value is on its way."""
+    client, value = await cluster.client(timeout_s=60), bytes(1_000_000)
+    await client.put("k", b"" if is_put else value)
+    for source, target in between([CLIENTS], cluster.numbers):
+        cluster.links(source, target).change(bytes_per_s=100_000)
+
+    if is_put:
+        await client.put("k", value)
+        cluster.links.heal()
+    assert (await client.get("k")).value == value
+
+
+@with_cluster()
+async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(cluster):
+    """STOPPED would say that the node cannot be reached, which is not known yet."""
+    await cluster.create("fleet", eviction="EVICTION_NOEVICT")
+    client = await cluster.client("fleet")
+    await client.devices.get("door")
+    cluster.links.cut(between([CLIENTS], cluster.numbers))
+    cluster.world.network.reset(CLIENTS)
+    await asyncio.sleep(0.01)
+
+    with pytest.raises(holdfast.DeadlineError, match="in the rest of the call's time"):
+        await client.devices.get("door", timeout_s=0.5)

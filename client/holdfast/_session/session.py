@@ -376,6 +376,8 @@ class Session:
         for call in calls:
             if not call.done() and not self.closed:
                 self._route(call, now)
+                if call.failures and (stream := self.streams.by_node.get(call.node)):
+                    stream.liveness.allow_for(call.failures.silences, now)
 
     # ---- failed attempts ----
 
@@ -743,6 +745,8 @@ class Session:
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
             lost = retry.connection_lost(cause, sent=was_sent, is_write=call.level == WRITE)
             self.on_failure(call, stream, stream.rejection or denial or lost)
+            if was_sent and stream.is_unreachable and isinstance(call, Call) and call.failures:
+                call.failures.silences += 1
         self._retry_queue.flush()
         if was_used or (self.has_connected and not self.streams.ready()):
             self.refresh_map()  # the node may have left the cluster

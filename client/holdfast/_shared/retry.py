@@ -339,6 +339,7 @@ class Attempts:
 
     Attributes:
         count: how many have failed.
+        silences: how many of them were sent to a node that was then given up for its silence.
         in_doubt: one of them may have taken effect.
         last: the failure of the last one.
     """
@@ -347,6 +348,7 @@ class Attempts:
         self, policy: Policy, began: float, deadline: float, is_write: bool, budget: RetryBudget | None = None
     ) -> None:
         self.count = 0
+        self.silences = 0
         self.in_doubt = False
         self._policy = policy
         self._began = began

@@ -9,6 +9,9 @@ until the election ends. A distant or overloaded node gets more time: twice the 
 recent messages, and at least two round trips. A node that cannot answer pings (its Welcome says so) is given
 up after HANG_S without an answer.
 
+A large message on a slow link looks like silence too, at whichever node. So a call that has lost several
+connections to silence gets more time with each loss, up to TRANSFER_S_MAX.
+
 A watch depends on a node that may have nothing to send for seconds. Such a node is probed: it is pinged
 although it owes no answer, and given up after IDLE_PONG_S. That is longer than PONG_S, because every watch on
 the node then has to move.
@@ -32,6 +35,7 @@ PATIENCE_S_MAX: Final = 1.0  # upper bound of the two above, however slow the no
 IDLE_PONG_S: Final = 0.6
 HANG_S: Final = 1.0  # almost twice the longest election timeout of the default configuration
 SLACK_MAX: Final = 4.0
+TRANSFER_S_MAX: Final = 16.0  # enough for the largest value at 100 kB/s
 
 
 class LivenessAction(NamedTuple):
@@ -68,6 +72,7 @@ class PeerLiveness:
         self._checked_at = 0.0
         self._awake_since = 0.0
         self._longest_gap = 0.0
+        self._kept_until = 0.0
 
     def expect_answer(self, now: float) -> None:
         """From now on the node owes an answer."""
@@ -105,6 +110,11 @@ class PeerLiveness:
         """
         self._longest_gap = given_up._longest_gap
 
+    def allow_for(self, silences: int, now: float) -> None:
+        """A call is sent that has lost so many connections to silence. One loss says nothing about it."""
+        if silences > 1:
+            self._kept_until = max(self._kept_until, now + min(2**silences, TRANSFER_S_MAX))
+
     def start_checks(self, now: float) -> None:
         """The caller calls `check` every CHECK_INTERVAL_S from now on."""
         self._checked_at = now
@@ -131,7 +141,7 @@ class PeerLiveness:
             self._pinged_at = now if ping else None
             return LivenessAction(hedge, ping)
         limit = self._patience(IDLE_PONG_S if self.is_probed else PONG_S) * self.slack
-        is_lost = now - self._pinged_at > limit
+        is_lost = now - self._pinged_at > limit and now >= self._kept_until
         if not is_lost:
             return LivenessAction(hedge)
         self._longest_gap = max(self._longest_gap, now - self.heard_at)
