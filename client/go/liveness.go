@@ -5,7 +5,7 @@ import "time"
 const (
 	pingAfter      = 200 * time.Millisecond
 	pongWait       = 500 * time.Millisecond
-	maxPongWait    = 8 * time.Second
+	maxPongWait    = 16 * time.Second // enough for the largest value at 100 kB/s
 	idlePingAfter  = 2 * time.Second
 	idlePongWait   = 2 * time.Second // longer, because all watches at the node then have to move
 	lossesExpireIn = 10 * time.Second
@@ -71,7 +71,7 @@ func (l *liveness) excuse(pause time.Duration) {
 }
 
 func (l *liveness) wait() time.Duration {
-	return min(max(pongWait, 4*l.roundTrip)<<min(l.losses, 4), maxPongWait)
+	return min(max(pongWait, 4*l.roundTrip)<<min(l.losses, 5), maxPongWait)
 }
 
 // startPing reports whether a ping must be sent now.

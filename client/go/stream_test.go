@@ -347,6 +347,14 @@ func TestAFarNodeGetsTimeToReadALargeFrame(t *testing.T) {
 	})
 }
 
+func TestTheWaitForAPongDoublesUntilTheLargestValuePassesASlowLink(t *testing.T) {
+	for losses, ms := range []time.Duration{500, 1000, 2000, 4000, 8000, 16000, 16000} {
+		l := liveness{roundTrip: time.Millisecond}
+		l.allowFor(losses, time.Time{})
+		equal(t, "the wait", l.wait(), ms*time.Millisecond)
+	}
+}
+
 func TestACallThatRunsOutOfTimeSaysWhyItWasRetried(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		get := startGet(t.Context(), cluster.connect(1), "a", Linearizable)

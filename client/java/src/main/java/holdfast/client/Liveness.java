@@ -8,7 +8,7 @@ final class Liveness {
     private static final long PING_AFTER_MS = 200;
     private static final long PROBE_AFTER_MS = 1000;
     private static final long PONG_MS_MIN = 500;
-    private static final long PONG_MS_MAX = 8000;
+    private static final long PONG_MS_MAX = 16_000; // enough for the largest value at 100 kB/s
     private static final int PONG_ROUND_TRIPS = 4;
 
     /** A node's HTTP/2 window: a stream carries no more in a round trip. */
