@@ -175,12 +175,17 @@ class Writer:
                 if runs_in_caller(caller, loader.function, settings) and settings.timeout_s is None:
                     result = await self._call(caller, wanted.key, call)
                 else:
-                    loading = self._call(caller.background, wanted.key, call)
-                    result = await caller.in_background(asyncio.wait_for(loading, settings.timeout_s))
+                    result = await caller.in_background(
+                        self._load_in_time(caller.background, wanted.key, call)
+                    )
                 [value] = loader.values_of(result, [wanted], settings.prefix)
         finally:
             caller.soon(lambda: slots.release(holder))
         return value
+
+    async def _load_in_time(self, caller: Caller, key: bytes, load: partial[Any]) -> Any:
+        async with asyncio.timeout(self._settings.timeout_s):  # `wait_for` can swallow a cancellation
+            return await self._call(caller, key, load)
 
 
 async def prepare_behind(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from dataclasses import dataclass
 from types import MappingProxyType
 
 import pytest
@@ -109,3 +110,29 @@ async def test_a_load_that_waited_for_a_slot_is_not_shared_with_a_caller_after_a
     await client.changes.follow("db", lambda page: table.update(k="new"), once=True)
 
     assert await later == "new"
+
+
+@dataclass
+class Member:
+    name: str
+    is_admin: bool = False
+
+
+@in_loop
+async def test_a_write_that_is_cancelled_just_as_its_loader_returns_is_not_sent():
+    """The write loads the row to find out whether the loader fills in the field that has its default."""
+    client = FakeClient()
+
+    async def load(_):
+        writing.cancel()
+        return Member("Ann")
+
+    await client.changes.create("db", stores=True)
+    cache = Cached(
+        client, prefix="r/", ttl=60, load=load, serializer=Member, write_behind=True, load_timeout=30
+    )
+    writing = asyncio.create_task(cache.set("k", Member("Bea")))
+    await asyncio.wait([writing])
+
+    assert writing.cancelled()
+    assert not await client.get("r/k")
