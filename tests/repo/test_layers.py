@@ -133,7 +133,7 @@ STOPS_AT = {
         "holdfast_node.monitoring.metrics",
         "holdfast.patterns._loading.metrics",
     ),
-    "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli"),
+    "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli", "holdfast_chaos.cli.*"),
     "rich": ("holdfast_cli", "holdfast_cli.*"),
     "jsonschema_rs": ("holdfast._shared.documents.schema.checking",),
     "msgspec": (
@@ -174,7 +174,8 @@ STOPS_AT = {
         "holdfast_cli.tools.bench.worker",  # if it is installed
         "holdfast_node.process.server",
         "holdfast_node.__main__",
-        "holdfast_chaos.cli",
+        "holdfast_chaos.cli.campaigns",
+        "holdfast_chaos.cli.harness",
         "holdfast_chaos.node.__main__",
     ),
     "grpc_reflection": ("holdfast_node.rpc.reflection",),

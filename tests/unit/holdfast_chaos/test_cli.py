@@ -246,7 +246,7 @@ def started(folder: Path, words: str) -> Result:
 def planned(monkeypatch) -> list[RunOptions]:
     """Collects the options of runs instead of starting them."""
     runs: list[RunOptions] = []
-    monkeypatch.setattr("holdfast_chaos.cli._one_run", lambda options, _: runs.append(options) or 0)
+    monkeypatch.setattr("holdfast_chaos.cli.harness._one_run", lambda options, _: runs.append(options) or 0)
     return runs
 
 

@@ -1,0 +1,371 @@
+"""The verbs whose runs have a judge of their own: recover, write-behind, regions, rollout, mqtt and zoo."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import math
+import shutil
+import signal
+import time
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+import uvloop
+from holdfast_cli.tools.dev import mosquitto
+
+from holdfast_chaos.campaign import lines
+from holdfast_chaos.cli.results import (
+    EXIT,
+    NoRunError,
+    current_commit,
+    new_folder,
+    print_findings,
+    worst_status,
+)
+from holdfast_chaos.cluster import host_network
+from holdfast_chaos.cluster.node_process import NodeEndedError
+from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run, zoo_judge, zoo_run
+from holdfast_chaos.fleets.stage import Programs
+from holdfast_chaos.recovery import judge
+from holdfast_chaos.recovery.run import run_seed
+from holdfast_chaos.regions import judge as regions_judge
+from holdfast_chaos.regions import run as regions_run
+from holdfast_chaos.verdict import CheckResult, Verdict, as_json, label_of
+
+_LIMITS: Final = regions_judge.Limits()
+
+
+def _job_options(function: Callable[..., None]) -> Callable[..., None]:
+    """--seed, --program, --worker-program, --out."""
+    for option in (
+        click.option(
+            "--out",
+            type=click.Path(path_type=Path),
+            help="A new folder for the results. [default: chaos-runs/TIME]",
+        ),
+        click.option(
+            "--worker-program",
+            default="holdfast.cli",
+            help="The program that runs a worker, as the arguments after `python -m`.",
+        ),
+        click.option(
+            "--program",
+            default="holdfast_node",
+            help="The program that runs a node, as the arguments after `python -m`.",
+        ),
+        click.option(
+            "--seed",
+            type=int,
+            default=lambda: time.time_ns() % 1_000_000,
+            help="Random seed for requests and faults. [default: from the clock]",
+        ),
+    ):
+        function = option(function)
+    return function
+
+
+@click.command("recover")
+@click.option(
+    "--seeds",
+    type=click.IntRange(0),
+    default=50,
+    show_default=True,
+    help="Number of runs, each with its own seed.",
+)
+@click.option("--first-seed", type=int, default=1, show_default=True)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="chaos-runs/recover",
+    show_default=True,
+    help="Folder for results.jsonl and for the files of runs that are not valid. Seeds that already have a"
+    " result are skipped.",
+)
+@click.option(
+    "--program",
+    default="holdfast_node",
+    help="The program that runs a node, as the arguments after `python -m`.",
+)
+def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> None:
+    """Destroys a majority under load, recovers the cluster, and checks what its clients observed.
+
+    \b
+    Examples:
+      # Run fifty seeds; run the command again to continue
+      python -m holdfast_chaos recover --seeds 50
+      # Rerun one seed
+      python -m holdfast_chaos recover --first-seed 7 --seeds 1 --out chaos-runs/again
+    """  # noqa: D301 - \b is click's, not Python's
+    results, commit = out / "results.jsonl", current_commit()
+    for seed in sorted(
+        set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
+    ):
+        folder = out.resolve() / f"seed-{seed}"
+        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        try:
+            line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
+        except NodeEndedError as problem:
+            raise NoRunError(str(problem)) from problem
+        with results.open("a", encoding="utf-8") as file:
+            file.write(json.dumps(line) + "\n")
+        click.echo(json.dumps(line), err=True)
+        if Verdict(line["verdict"]) is Verdict.VALID:
+            shutil.rmtree(folder)
+    known = lines(results)
+    click.echo(judge.summary(known))
+    raise SystemExit(worst_status(known))
+
+
+@click.command("write-behind")
+@click.option(
+    "--faults", type=click.IntRange(1), default=100, show_default=True, help="Number of kills and pauses."
+)
+@click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Writes per second.")
+@_job_options
+def write_behind_command(
+    faults: int, rate: float, seed: int, program: str, worker_program: str, out: Path | None
+) -> None:
+    """Kills and pauses workers, nodes and PostgreSQL under a write-behind job, and checks the table.
+
+    \b
+    Examples:
+      # Inject a hundred faults
+      python -m holdfast_chaos write-behind
+      # Run with a planted bug in the nodes
+      python -m holdfast_chaos write-behind --faults 20 --program "tests.planted NAME holdfast_node"
+    """  # noqa: D301 - \b is click's, not Python's
+    try:  # only this verb needs the examples and a database driver
+        from examples.settings_service import postgres
+        from holdfast_chaos.write_behind import judge, run
+    except ModuleNotFoundError as problem:
+        raise click.UsageError(f"{problem}: run it in the root of a checkout, after `make setup`") from None
+    if not postgres.IS_INSTALLED:
+        raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
+    folder = new_folder(out)
+    options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
+    # PostgreSQL is no child of the harness, so it would outlive a sudden end.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    click.echo(f"seed {seed}; the logs are in {folder}", err=True)
+    try:
+        seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
+    except NodeEndedError as problem:
+        raise NoRunError(str(problem)) from problem
+    observed = {name: getattr(seen, name) for name in ("writes", "waits", "reads", "commits")}
+    (folder / "observed.json").write_text(json.dumps(observed), encoding="utf-8")
+    _end_with(judge.judge(seen), folder)
+
+
+@click.command("regions")
+@click.option(
+    "--time",
+    "seconds",
+    type=click.FloatRange(1),
+    default=20.0,
+    show_default=True,
+    help="How many seconds to measure the mirror's lag. The failover and failback take additional time.",
+)
+@click.option(
+    "--rate", type=click.FloatRange(10), default=_LIMITS.rate, show_default=True, help="Writes per second."
+)
+@click.option(
+    "--delay-ms",
+    type=click.FloatRange(0, 1000),
+    default=50.0,
+    show_default=True,
+    help="Network delay between the regions, each way.",
+)
+@click.option(
+    "--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes in each region."
+)
+@click.option("--wipe", is_flag=True, help="The lost region also loses its disks.")
+@click.option("--patient", is_flag=True, help="For a busy machine: check the data, but not times or rates.")
+@click.option(
+    "--out", type=click.Path(path_type=Path), help="A new folder for the results. [default: chaos-runs/TIME]"
+)
+def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
+    """Mirrors one region to another, takes the first down, and follows the failover runbook. Needs root.
+
+    \b
+    Examples:
+      # Run 2000 writes per second, with a delay of 50 ms each way
+      python -m holdfast_chaos regions
+      # Use a longer delay, and rebuild the lost region from scratch
+      python -m holdfast_chaos regions --delay-ms 150 --wipe
+    """  # noqa: D301 - \b is click's, not Python's
+    folder, options = new_folder(out), regions_run.Options(**facts)
+    if obstacle := host_network.obstacle(with_tunnels=True):
+        raise click.UsageError(f"each region is a host, a network namespace; {obstacle}")
+    host_network.isolate()
+    seen = uvloop.run(regions_run.run(options, folder.resolve(), click.echo))
+    limits = (
+        regions_judge.Limits(0, math.inf, math.inf, math.inf)
+        if patient
+        else _LIMITS._replace(rate=options.rate)
+    )
+    _end_with(regions_judge.judge(seen, limits), folder)
+
+
+@click.command("rollout")
+@click.option(
+    "--bad",
+    type=click.IntRange(500),
+    default=10_000,
+    show_default=True,
+    help="Number of devices in the bad rollout.",
+)
+@click.option(
+    "--good",
+    type=click.IntRange(100),
+    default=100_000,
+    show_default=True,
+    help="Number of devices in the good rollout.",
+)
+@click.option(
+    "--kills",
+    type=click.IntRange(2),
+    default=6,
+    show_default=True,
+    help="Number of processes to kill during the good rollout.",
+)
+@_job_options
+def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
+    """Checks that a bad rollout stops and is undone, and that a good one reaches each device once.
+
+    \b
+    Examples:
+      # Run with 10 000 and 100 000 devices
+      python -m holdfast_chaos rollout
+      # Run with fewer devices, and a planted bug in the workers
+      python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast.cli"
+    """  # noqa: D301 - \b is click's, not Python's
+    folder = new_folder(out)
+    seen = _run_fleet(rollout_run.run, rollout_run.Options(**facts), folder, program, worker_program)
+    _end_with(rollout_judge.judge(seen), folder)
+
+
+@click.command("mqtt")
+@click.option("--devices", type=click.IntRange(50, 10_000), default=1000, show_default=True)
+@click.option(
+    "--time", "seconds", type=click.FloatRange(0, mqtt_run.ROUND_S), default=mqtt_run.ROUND_S,
+    show_default=True,
+    help="How many seconds to measure the latency of deltas. The restarts take additional time.",
+)  # fmt: skip
+@click.option("--patient", is_flag=True, help="For a busy machine: check the data, but not the latency.")
+@_job_options
+def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
+    """Measures how fast deltas reach MQTT devices, and checks that restarts lose no change.
+
+    It restarts the broker, the bridge and the nodes.
+
+    \b
+    Examples:
+      # 1000 devices
+      python -m holdfast_chaos mqtt
+    """  # noqa: D301 - \b is click's, not Python's
+    if mosquitto.PROGRAM is None:
+        raise click.UsageError(mosquitto.MISSING)
+    folder = new_folder(out)
+    seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
+    _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)
+
+
+@click.command("zoo")
+@click.option(
+    "--seeds",
+    type=click.IntRange(0),
+    default=200,
+    show_default=True,
+    help="Number of runs, each with its own seed.",
+)
+@click.option("--first-seed", type=click.IntRange(1), default=1, show_default=True)
+@click.option(
+    "--log",
+    type=click.Choice(["shown", "hidden"]),
+    help="Whether the bridge receives the broker's log. [default: varies with the seed]",
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="chaos-runs/zoo",
+    show_default=True,
+    help="Folder for results.jsonl and the logs. Seeds that already have a result are skipped.",
+)
+@click.option(
+    "--program",
+    default="holdfast_node",
+    help="The program that runs a node, as the arguments after `python -m`.",
+)
+@click.option(
+    "--worker-program",
+    default="holdfast.cli",
+    help="The program that runs a worker, as the arguments after `python -m`.",
+)
+def zoo_command(
+    seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
+) -> None:
+    """Checks the verdicts of rollouts against the settings that many kinds of MQTT firmware really run.
+
+    \b
+    Examples:
+      # Run 200 seeds; run the command again to continue
+      python -m holdfast_chaos zoo
+      # Rerun one seed
+      python -m holdfast_chaos zoo --first-seed 7 --seeds 1 --out chaos-runs/again
+    """  # noqa: D301 - \b is click's, not Python's
+    if mosquitto.PROGRAM is None:
+        raise click.UsageError(mosquitto.MISSING)
+    results, commit = out / "results.jsonl", current_commit()
+
+    def finished(seen: zoo_judge.Observed) -> None:
+        result = zoo_judge.judge(seen)
+        (checked,) = as_json([result])["checkers"]
+        with results.open("a", encoding="utf-8") as file:
+            file.write(json.dumps({"seed": seen.plan.seed, "commit": commit, **checked}) + "\n")
+        click.echo(f"seed {seen.plan.seed}: {result.verdict}; {result.checked}")
+        print_findings(result)
+
+    left = set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
+    for wave, members in itertools.groupby(sorted(left), zoo_run.wave_of):
+        options = zoo_run.Options(list(members), log == "shown" if log else wave % 2 == 0, finished)
+        folder = out / f"from-seed-{options.seed}"
+        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        _run_fleet(zoo_run.run, options, folder, program, worker_program)
+        for data in list(folder.glob("node-*/data")):
+            shutil.rmtree(data)
+    known = lines(results)
+    broken = Counter(rule for line in known for rule in {each["rule"] for each in line["findings"]})
+    click.echo(f"{sum(line['verdict'] == Verdict.VALID for line in known)} of {len(known)} seeds are valid")
+    for rule, count in broken.most_common():
+        click.echo(f"  {rule:<12} is broken in {count}")
+    raise SystemExit(worst_status(known))
+
+
+def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *programs: str) -> Any:
+    began, started = time.monotonic(), Programs(*(("-m", *each.split()) for each in programs))
+
+    def say(line: str) -> None:
+        click.echo(f"{time.monotonic() - began:4.0f} s  {line}", err=True)
+
+    say(f"seed {options.seed}; the logs are in {folder}")
+    try:
+        return uvloop.run(perform(options, started, folder.resolve(), say))
+    except NodeEndedError as problem:
+        raise NoRunError(str(problem)) from problem
+
+
+def _end_with(result: CheckResult, folder: Path) -> NoReturn:
+    """Prints and saves the result of a run that has one checker. Of a valid run, only the logs stay."""
+    (folder / "verdict.json").write_text(json.dumps(as_json([result]), indent=2), encoding="utf-8")
+    for name, figure in result.figures.items():
+        click.echo(f"  {label_of(name):<40} {figure}")
+    print_findings(result)
+    if result.verdict is Verdict.VALID:
+        for data in list(folder.rglob("node-*/data")):
+            shutil.rmtree(data)
+    click.echo(f"{result.verdict.upper()}; the logs are in {folder}")
+    raise SystemExit(EXIT[result.verdict])
