@@ -67,6 +67,8 @@ REPEAT_METADATA = 1.0
 POLICIES_EVERY = 1.0
 POLICIES_SHARE = 20
 """Pause after a run of the policies, in multiples of the time it took: they get 5 % of the loop at most."""
+POLICIES_PAUSE_MAX = 60.0
+"""Seconds. A run may have been slow only because the process was frozen."""
 IDLE_POLICIES_SHARE = 1000
 IDLE_POLICIES_PAUSE_MAX = 5.0
 """As POLICIES_SHARE, and its limit in seconds, while a cluster without load stays exactly as it was."""
@@ -301,7 +303,7 @@ class PlacementController:
     # ---- policies --------------------------------------------------------------------------------------
 
     def _pause_policies(self, began: float, took: float) -> None:
-        self._policies_at = began + max(POLICIES_EVERY, POLICIES_SHARE * took)
+        self._policies_at = began + min(max(POLICIES_EVERY, POLICIES_SHARE * took), POLICIES_PAUSE_MAX)
         self._idle_until = began + min(IDLE_POLICIES_PAUSE_MAX, IDLE_POLICIES_SHARE * took)
 
     def _run_policies(self) -> Iterator[None]:

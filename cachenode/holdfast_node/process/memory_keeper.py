@@ -55,6 +55,8 @@ TRIM_SHARE: Final = 0.75
 TRIM_EVERY_S: Final = 1.0
 COLLECT_REST: Final = 100
 """After a garbage collection the next one waits this many times as long as it took."""
+COLLECT_REST_S_MAX: Final = 60.0
+"""A collection may have been slow only because the process was frozen."""
 SMALL_SHARDS_SHARE: Final = 1 / 64
 """Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
 TOLERANCE: Final = 0.03
@@ -152,7 +154,7 @@ class MemoryKeeper:
         """Python collects by the number of objects, so a few cycles with large values could fill the node."""
         gc.collect()
         took_s = self._driver.clock.monotonic() - began
-        self._collect_at = began + max(TRIM_EVERY_S, COLLECT_REST * took_s)
+        self._collect_at = began + min(max(TRIM_EVERY_S, COLLECT_REST * took_s), COLLECT_REST_S_MAX)
 
     def check(self) -> Iterator[None]:
         """Does one round, in steps, because calls wait meanwhile."""

@@ -478,6 +478,24 @@ def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
     assert len(ran) > rounds
 
 
+def test_the_planner_runs_again_within_a_minute_of_a_freeze(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The frozen round looks slow, but a pause in proportion to it would hold up all repairs."""
+    world = World()
+    loads, freezes_s = world.controller.loads, [0, 120]
+
+    def frozen_loads() -> object:
+        world.clock.now += freezes_s.pop() if freezes_s else 0
+        return loads()
+
+    monkeypatch.setattr(world.controller, "loads", frozen_loads)
+    world.wait(1.1)
+    assert freezes_s == [0]
+
+    world.wait(60)
+
+    assert freezes_s == []
+
+
 def in_a_slow_round(monkeypatch: pytest.MonkeyPatch) -> World:
     """The planner has paused in a round in which it finds a shard that is too large."""
     world = World()

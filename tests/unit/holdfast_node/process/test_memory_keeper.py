@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import weakref
 from itertools import pairwise
 
@@ -13,6 +14,7 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.policy import UNBOUNDED, Consumer
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
+from holdfast_node.monitoring import heap_trim
 from holdfast_node.monitoring.memory import Use
 from holdfast_node.placement.commands import SetNamespace
 from holdfast_node.process.disk_keeper import DiskKeeper
@@ -74,6 +76,34 @@ def test_slow_turns_do_not_make_a_quiet_node_look_silent(monkeypatch: pytest.Mon
         keeper.run().send(None)
 
     assert max(later - earlier for earlier, later in pairwise(rounds_at)) < SILENT_S / 2
+
+
+def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The frozen collection looks slow, but a pause in proportion to it could last for hours."""
+    cluster = KeptCores()
+    node = cluster.nodes[1]
+    collected_at: list[float] = []
+
+    def collect() -> None:
+        if collected_at:
+            raise asyncio.CancelledError
+        cluster.world.run_for(5)
+        collected_at.append(node.monotonic())
+
+    async def sleep(_seconds: float) -> None:
+        assert not collected_at or node.monotonic() < collected_at[0] + 60
+        cluster.world.run_for(1)
+
+    disk, full = DiskKeeper(node.core, node, node.wal.options), Use(SMALL, SMALL)
+    keeper = MemoryKeeper(node.core, node, lambda _: full, lambda _: True, lambda _: None, disk, lambda: 0)
+    monkeypatch.setattr(system, "monotonic", node.monotonic)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    monkeypatch.setattr(gc, "collect", collect)
+    monkeypatch.setattr(heap_trim, "trim_soon", lambda: None)
+    with pytest.raises(asyncio.CancelledError):
+        keeper.run().send(None)
 
 
 def test_a_queue_stops_growing_on_a_full_node() -> None:
