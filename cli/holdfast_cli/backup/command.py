@@ -195,7 +195,7 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     """Reads a whole backup and verifies it, without a cluster.
 
     BACKUP is the folder of one backup. It may also be the place that holds your backups, in which case the
-    newest one is verified.
+    newest backup of the whole cluster is verified.
     """
     folder, doubt, warnings = inventory.newest(_folder(backup, key_file))
     _warn(*warnings, doubt)
@@ -236,7 +236,8 @@ def restore_backup(
     """Restores a backup into namespaces that are empty or do not exist yet.
 
     BACKUP is the folder of one backup. It may also be the place that holds your backups, in which case the
-    newest one is used. If it is unclear which backup you want, the command asks you to name one.
+    newest backup of the whole cluster is used. If it is unclear which backup you want, the command asks you
+    to name one.
 
     All nodes must be up. After `cluster init --restore`, the command also restores users, roles, tokens and
     the planner's settings.

@@ -111,9 +111,11 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
             f"{place.shown} has backups of several clusters: choose one from `holdfast backup list`"
         )
     if not whole and not broken:
-        raise CommandError(
-            f"{place.shown} has no complete backup of a whole cluster: see `holdfast backup list`"
-        )
+        partial = [each.folder.shown for each in found if isinstance(each, Backup)]
+        advice = "see `holdfast backup list`"
+        if partial:
+            advice = f"to use a partial backup, pass its own folder. The latest is {partial[-1]}"
+        raise CommandError(f"{place.shown} has no complete backup of a whole cluster: {advice}")
     best = whole[-1] if whole else None
     if best is None or (broken and broken[-1].folder.named_ms >= min(_time(best))):
         raise CommandError(f"the newest backup cannot be used: {broken[-1].why}")

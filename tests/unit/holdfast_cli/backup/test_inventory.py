@@ -81,6 +81,15 @@ def test_later_backups_that_do_not_count_are_named(tmp_path):
     assert (choice.folder.name, partial.shown in choice.warnings[0]) == (whole.name, True)
 
 
+def test_a_place_with_only_partial_backups_names_the_folder_to_pass(tmp_path):
+    _, latest = (write(tmp_path, day, partial=True) for day in (1, 2))
+
+    with pytest.raises(CommandError, match="pass its own folder") as caught:
+        newest(tmp_path)
+
+    assert latest.shown in str(caught.value)
+
+
 def test_a_damaged_backup_stops_the_choice_only_if_it_is_the_newest(tmp_path):
     """An older one is never taken in silence."""
     write(tmp_path, 1)
