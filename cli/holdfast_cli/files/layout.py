@@ -179,6 +179,8 @@ def _without_known_header(reading: _Reading, header: bool | None, names: Sequenc
     if names is None:
         names = _COLUMNS_WITHOUT_HEADER
         _check_third_column(reading)
+        if header is None:
+            _refuse_name_of_third_column(line, row)
     dialect, columns = reading.dialect, _columns(line, names)
     if dialect.separator == "\t" and not header and not reading.is_quoted:
         # As `holdfast scan` prints: text is never quoted, and base64:... are bytes.
@@ -274,6 +276,16 @@ def _check_third_column(reading: _Reading) -> None:
             f"line {line}: the third column has {cell[:60]!r}, which is not a time to live, and there are no"
             " column names: quote a value that contains the separator, or say which column is which, such as"
             " --columns key,value,-"
+        )
+
+
+def _refuse_name_of_third_column(line: int, first: Sequence[str]) -> None:
+    """Otherwise the numbers below a header such as `sku,name,price` would become times to live."""
+    third = first[2].strip(BLANKS) if len(first) > 2 else ""
+    if third[:1].isalpha() and not _is_ttl(third):
+        raise FileError(
+            f"line {line}: {_shown(first)} may be column names, because {third[:40]!r} is not a time to live:"
+            " say which column is which, such as --header --columns key,value,-, or add --no-header"
         )
 
 

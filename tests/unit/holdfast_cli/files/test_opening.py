@@ -54,6 +54,8 @@ def test_the_same_rows_are_read_however_they_were_saved(text, save):
         ("key,value,expires_at\nlamp/1,on,2030-01-01\n", "points in time are not supported"),
         ("key,Key,value\nlamp/1,lamp/2,on\n", "key and Key"),
         ("lamp/1,on,hall\nlamp/2,off,attic\n", "'hall', which is not a time to live"),
+        ("sku,name,price\napple,Apple,3\npear,Pear,4\n", "line 1: .* 'price' is not a time to live"),
+        ("sku,name,price (EUR)\nA1,Apple,3\nA2,Pear,4\n", "line 1: .* may be column names"),
         ("lamp/1,on,5,6\nlamp/2,off,5,6\n", "line 1 has 4 cells, and there are no column names"),
         ("key,value\nlamp/1,on\nlamp/2,K\udcfcche\n", "line 3: 0xFC .* name its code page with --encoding"),
         ('{"lamp/1":"on"}', "neither key nor value: .*to_entries"),
