@@ -379,3 +379,52 @@ async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(clust
 
     with pytest.raises(holdfast.DeadlineError, match="in the rest of the call's time"):
         await client.devices.get("door", timeout_s=0.5)
+
+
+async def put_during_a_freeze(cluster, client):
+    """Freezes all nodes, and waits until a small put has lost two connections. Returns it and its node."""
+    await client.get("k", level=Level.SESSION)
+    await until(lambda: len(client._backend.streams.ready()) == 3, "the client is connected to all nodes")
+    for node in cluster.nodes.values():
+        node.pause()
+    put = asyncio.ensure_future(client.put("k", "w"))
+    await until(lambda: sum("lost node" in line for line in cluster.world.log) >= 2, "two nodes are lost")
+    await asyncio.sleep(0.1)
+    (stream,) = client._backend.streams.ready()
+    return put, cluster.nodes[stream.node]
+
+
+@with_cluster()
+async def test_a_small_call_does_not_wait_for_the_node_that_stays_frozen(cluster):
+    client = await cluster.client(timeout_s=30)
+    await client.put("k", "v")
+    put, last = await put_during_a_freeze(cluster, client)
+
+    for node in cluster.others(last.number):
+        node.resume()
+    began = asyncio.get_running_loop().time()
+    await put
+
+    assert asyncio.get_running_loop().time() - began < 2
+    last.resume()
+
+
+@with_cluster()
+async def test_the_patience_for_a_large_value_ends_with_its_call(cluster):
+    client = await cluster.client(timeout_s=60)
+    await client.put("k", "v")
+    for source, target in between([CLIENTS], cluster.numbers):
+        cluster.links(source, target).change(bytes_per_s=250_000)
+    await client.put("k", bytes(1_000_000))
+    cluster.links.heal()
+    for _ in range(50):  # the long gap is forgotten
+        await client.put("k", "v")
+    (shard,) = await cluster.shards("default")
+    leader = cluster.nodes[await cluster.leader(shard.group)]
+
+    leader.pause()
+    began = asyncio.get_running_loop().time()
+    await client.put("k", "w")
+
+    assert asyncio.get_running_loop().time() - began < 2
+    leader.resume()

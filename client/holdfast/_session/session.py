@@ -376,8 +376,18 @@ class Session:
         for call in calls:
             if not call.done() and not self.closed:
                 self._route(call, now)
-                if call.failures and (stream := self.streams.by_node.get(call.node)):
-                    stream.liveness.allow_for(call.failures.silences, now)
+                if call.failures and call.failures.silences > 1:  # one loss says nothing about the call
+                    self._allow_for(call, call.failures.silences, now)
+
+    def _allow_for(self, call: Call, silences: int, now: float) -> None:
+        """Gives the call time for a large value, at a node that has welcomed the session since it began.
+
+        Any other node may have frozen together with those that the call has lost.
+        """
+        stream = self.streams.by_node.get(call.node)
+        if stream is not None and stream.ready and stream.created_at > call.started:
+            stream.liveness.allow_for(call, silences, now)
+            call.add_done_callback(stream.liveness.end_allowance)
 
     # ---- failed attempts ----
 

@@ -72,7 +72,7 @@ class PeerLiveness:
         self._checked_at = 0.0
         self._awake_since = 0.0
         self._longest_gap = 0.0
-        self._kept_until = 0.0
+        self._kept_until: dict[object, float] = {}  # by call
 
     def expect_answer(self, now: float) -> None:
         """From now on the node owes an answer."""
@@ -110,10 +110,13 @@ class PeerLiveness:
         """
         self._longest_gap = given_up._longest_gap
 
-    def allow_for(self, silences: int, now: float) -> None:
-        """A call is sent that has lost so many connections to silence. One loss says nothing about it."""
-        if silences > 1:
-            self._kept_until = max(self._kept_until, now + min(2**silences, TRANSFER_S_MAX))
+    def allow_for(self, call: object, silences: int, now: float) -> None:
+        """A call is sent that has lost so many connections to silence. Call `end_allowance` when it ends."""
+        self._kept_until[call] = now + min(2**silences, TRANSFER_S_MAX)
+
+    def end_allowance(self, call: object) -> None:
+        """The call no longer explains a silence."""
+        self._kept_until.pop(call, None)
 
     def start_checks(self, now: float) -> None:
         """The caller calls `check` every CHECK_INTERVAL_S from now on."""
@@ -141,7 +144,7 @@ class PeerLiveness:
             self._pinged_at = now if ping else None
             return LivenessAction(hedge, ping)
         limit = self._patience(IDLE_PONG_S if self.is_probed else PONG_S) * self.slack
-        is_lost = now - self._pinged_at > limit and now >= self._kept_until
+        is_lost = now - self._pinged_at > limit and now >= max(self._kept_until.values(), default=now)
         if not is_lost:
             return LivenessAction(hedge)
         self._longest_gap = max(self._longest_gap, now - self.heard_at)
