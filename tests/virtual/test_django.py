@@ -10,6 +10,7 @@ from holdfast.django import HoldfastCache, _backend
 from holdfast.patterns._outages.callers import caller_of
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, RECENT_MS
+from holdfast_chaos.cluster.links import CLIENTS, between
 
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.world import until
@@ -161,3 +162,26 @@ async def test_writes_stop_waiting_when_most_nodes_are_known_to_be_gone(cluster,
         await asyncio.sleep(0.5)
 
     assert waited_s < at_most_s
+
+
+@with_cluster()
+async def test_a_dead_shard_at_the_start_does_not_shorten_the_wait_for_a_distant_one(cluster):
+    """The outage that began without a map lasts as long as the shard of its key is gone."""
+    await cluster.create("two", cuts=[b"m"], replicas=1)
+    dead, _ = await cluster.shards("two")
+    cluster.nodes[await cluster.leader(dead.group)].kill()
+    await asyncio.sleep(2)
+    for source, target in between([CLIENTS], cluster.numbers):
+        cluster.links(source, target).change(delay_s=CACHE_TIMEOUT_S / 4)
+    client = await cluster.client("two", timeout_s=5, wait=False)
+    shards = Cluster.of(client).shards
+
+    async def is_answered(key):
+        has_ended = await shards.wait(key, shards.start(client.get(key)), CACHE_TIMEOUT_S)
+        await asyncio.sleep(3)
+        return has_ended
+
+    assert not await is_answered(b"a")
+    await is_answered(b"z")
+
+    assert await is_answered(b"z")

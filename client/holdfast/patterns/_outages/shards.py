@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+import math
 from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -125,9 +126,14 @@ class Shards:
         """How long to wait for a shard. Each that has just gone down shortens it, so the sum stays small."""
         if self.down and elapsed_ms() < self._recent_until_ms:
             wanted_s = max(LIMIT_S_MIN, wanted_s / 3 ** min(self._recent, 10))
-        elif 0 in self.down and len(self.down) == 1 and not self._answering:
+        elif 0 in self.down and len(self.down) == 1 and not self._has_heard():
             wanted_s = max(LIMIT_S_MIN, wanted_s / 3)  # the outage began before the map came, and goes on
         return min(wanted_s, self._client.timeout_s)
+
+    def _has_heard(self) -> bool:
+        """Whether any shard has answered a read. It asks shard by shard, which any thread may do."""
+        backend = self._client._backend
+        return any(backend.heard_ms(shard.group, False) > -math.inf for shard in backend.map.shards)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts operations that continue if their caller leaves. They fail when the client closes."""
