@@ -402,10 +402,10 @@ async def test_a_small_call_does_not_wait_for_the_node_that_stays_frozen(cluster
 
     for node in cluster.others(last.number):
         node.resume()
-    began = asyncio.get_running_loop().time()
+    began = cluster.world.now
     await put
 
-    assert asyncio.get_running_loop().time() - began < 2
+    assert cluster.world.now - began < 2
     last.resume()
 
 
@@ -423,8 +423,8 @@ async def test_the_patience_for_a_large_value_ends_with_its_call(cluster):
     leader = cluster.nodes[await cluster.leader(shard.group)]
 
     leader.pause()
-    began = asyncio.get_running_loop().time()
+    began = cluster.world.now
     await client.put("k", "w")
 
-    assert asyncio.get_running_loop().time() - began < 2
+    assert cluster.world.now - began < 2
     leader.resume()
