@@ -26,6 +26,7 @@ EXCEPTIONS = {
     "holdfast.patterns._outages.callers": "Python replaces StopIteration with a plain RuntimeError",
     "holdfast_cli.commands": "it only avoids printing a field twice",
     "holdfast_node.rpc.cache.unary": "it only renames a field in the message",
+    "holdfast_node.requests.messages": "it only avoids naming the revision twice in the message",
     "holdfast_cli.tools.bench.workers": "its `message` is a dict from a process, not a text",
 }
 
