@@ -46,7 +46,7 @@ IDLE_S: Final = 1.0
 SWEEP_S: Final = 30.0
 """The longest pause after a search for marks that can go. A search may have been slow due to an outage."""
 MARKS_MAX, SWEEP_REST = 100, 10
-"""With so many marks the job searches sooner: after a pause that is so many times as long as the search."""
+"""From MARKS_MAX marks on, the job searches sooner: it pauses only SWEEP_REST times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
 """Between these limits, the pause after a pass is twice as long as the pass."""
 DUE_MAX: Final = 16
@@ -246,6 +246,7 @@ class Delivery:
                         self._sweep.saw(page.changes)
                     self._table.marks -= self._sweep.end_scan(page.complete_ms)
             await asyncio.sleep(min(max(IDLE_S, SWEEP_REST * (time.monotonic() - began)), SWEEP_S))
+            # It polls, because the marks are a plain set that grows in several places and signals nothing.
             while len(self._table.marks) < MARKS_MAX and time.monotonic() < began + SWEEP_S:  # noqa: ASYNC110
                 await asyncio.sleep(IDLE_S)
 

@@ -12,6 +12,7 @@ Invariants:
   its error. Only one without time for that, or refused by a limit, gets the error of this attempt.
 - If permissions may have changed while a get waited, the general path checks them again.
 - A get counts once against a rate limit. The general path charges it again, so the first charge is refunded.
+  The exception is a forwarded get that was refused with BUSY, which may not have been charged at all.
 """
 
 from __future__ import annotations
