@@ -11,10 +11,12 @@ runs twenty times the examples.
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import re
 import signal
+import warnings
 from functools import cache
 from pathlib import Path
 
@@ -50,6 +52,18 @@ settings.register_profile(
 )
 settings.register_profile("deep", parent=settings.get_profile("default"), max_examples=2000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+def close_and_report_leaks(loop, close=asyncio.SelectorEventLoop.close):
+    """Fails the test that has left a connection open. The garbage collector would blame a later one."""
+    leaked = [each for each in loop._transports.values() if getattr(each, "_sock", None)]
+    leaks = [f"{each!r} of {each.get_protocol()!r}" for each in leaked]
+    close(loop)
+    if leaks:
+        warnings.warn(f"the loop has ended with open connections: {leaks}", ResourceWarning, stacklevel=2)
+
+
+asyncio.SelectorEventLoop.close = close_and_report_leaks
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -179,10 +179,12 @@ class Session:
         self._failures.close()
         for task in list(self._tasks):
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        for call in [*self._writes.values(), *self._reads.values()]:
-            self._fail(call, error(Reason.STOPPED, "the client was closed"))
-        await self.channels.close()
+        try:
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+        finally:
+            for call in [*self._writes.values(), *self._reads.values()]:
+                self._fail(call, error(Reason.STOPPED, "the client was closed"))
+            await self.channels.close()
 
     def close_soon(self) -> None:
         """Closes the session in the background, for a client that was garbage-collected."""

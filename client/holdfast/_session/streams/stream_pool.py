@@ -192,7 +192,7 @@ class StreamPool:
             del self.by_address[stream.address]
         self._changed.set()
         if stream.is_unreachable:  # before another stream to the address is opened
-            self._spawn(self._channels.drop(stream.address))
+            self._channels.drain(stream.address, grace_s=0)
         was_used = self._detach(stream, 0)
         if was_used and stream.is_unreachable and stream.was_welcomed:
             # Perhaps only the connection is broken. Find out with a new one, while no call waits for it.
@@ -249,7 +249,7 @@ class StreamPool:
                 self.remove(stream)
                 stream.abandon("the node has left the shard map")
         for address in sorted(addresses):  # the same order in each run of a seed
-            self._spawn(self._channels.drop(address))
+            self._channels.drain(address, grace_s=0)
         self.close_departed_later()
 
     # ---- endpoints ----

@@ -7,6 +7,7 @@ have changed. Calls on the old channel continue for DRAIN_S.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -107,26 +108,25 @@ class ChannelPool:
         """The addresses that have a channel."""
         return set(self._open)
 
-    def drain(self, address: str) -> None:
-        """Gives later calls to the address a new channel. Those on the old one continue for DRAIN_S."""
+    def drain(self, address: str, grace_s: float = DRAIN_S) -> None:
+        """Gives later calls to the address a new channel. Those on the old one continue for `grace_s`."""
         known = self._open.pop(address, None)
         if known is not None:
-            task = asyncio.ensure_future(known.channel.close(DRAIN_S))
+            task = asyncio.ensure_future(known.channel.close(grace_s))
             self._draining[task] = known.channel
             task.add_done_callback(self._draining.pop)
 
-    async def drop(self, address: str) -> None:
-        """Closes the channel to an address and ends its calls. A later call opens a new one."""
-        known = self._open.pop(address, None)
-        if known is not None:
-            await known.channel.close()
-
     async def close(self) -> None:
-        """Closes all channels and ends their calls. Later calls fail: nothing would close their socket."""
+        """Closes all channels and ends their calls, even if it is cancelled.
+
+        Later calls fail: nothing would close their socket.
+        """
         self._is_closed = True
         channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
         self._open = {}
-        for task in self._draining:
-            task.cancel()
-        await asyncio.gather(*self._draining, return_exceptions=True)
-        await asyncio.gather(*(channel.close() for channel in channels))
+        async with contextlib.AsyncExitStack() as stack:
+            for channel in channels:
+                stack.push_async_callback(channel.close)
+            for task in self._draining:
+                task.cancel()
+            await asyncio.gather(*self._draining, return_exceptions=True)

@@ -147,7 +147,7 @@ class PythonChannel:
             try:
                 await connection.attempt_ended()
             finally:
-                await connection.close(0.0)
+                await _close([connection], 0.0)
         return await connection.diagnose() if connection else ""
 
     def stream(self, method: str, metadata: Metadata, request: bytes | None = None) -> _Call:
@@ -173,7 +173,23 @@ class PythonChannel:
     async def close(self, grace: float | None = None) -> None:
         self.may_connect = False
         if self._connection is not None:
-            await asyncio.gather(*(each.close(grace or 0.0) for each in (*self._retired, self._connection)))
+            await _close([*self._retired, self._connection], grace or 0.0)
+
+
+async def _close(connections: list[_Connection], grace_s: float) -> None:
+    """Ends them when their calls have ended, after `grace_s`, or when it is cancelled.
+
+    It starts no task for each: one that is cancelled before its first step runs no `finally`.
+    """
+    try:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                for connection in connections:
+                    await connection.calls_ended()
+    finally:
+        for connection in connections:
+            connection._end("the channel is closed")
+    await asyncio.wait([connection._dialling for connection in connections])
 
 
 class _Connection(asyncio.Protocol):
@@ -340,15 +356,9 @@ class _Connection(asyncio.Protocol):
         if not self.calls:
             self._end("idle")
 
-    async def close(self, grace_s: float) -> None:
-        """See `PythonChannel.close`."""
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(grace_s):
-                    await self.until(lambda: not self.calls)
-        finally:
-            self._end("the channel is closed")
-        await asyncio.wait([self._dialling])
+    async def calls_ended(self) -> None:
+        """Waits until it has no calls."""
+        await self.until(lambda: not self.calls)
 
     def _end(self, why: str, cause: BaseException | None = None) -> None:
         if self.failure:

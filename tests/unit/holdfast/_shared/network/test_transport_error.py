@@ -253,7 +253,7 @@ def test_a_call_whose_channel_is_closed_fails_instead_of_being_cancelled(kind, i
         async with serving(peer if is_connected else frozen) as address, channels_of(kind) as channels:
             call = asyncio.create_task(failed_call(channels, address))
             await peer.was_called.wait()
-            await channels.drop(address)
+            channels.drain(address, grace_s=0)
             return await call
 
     assert asyncio.run(run()).was_sent is is_connected

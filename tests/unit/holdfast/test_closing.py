@@ -1,0 +1,66 @@
+"""A client leaves no connection open, at whichever pass of the event loop it is closed or interrupted."""
+
+import asyncio
+import itertools
+
+import holdfast
+import pytest
+from holdfast._admin.connection import Connection
+
+from tests.unit.holdfast import scripted_node
+
+
+async def after(passes):
+    for _ in range(passes):
+        await asyncio.sleep(0)
+
+
+async def session_that_drops_a_connection(endpoints, passes):
+    client = await holdfast.connect(endpoints)
+    (stream,) = client._backend.streams.ready()
+    stream.is_unreachable = True
+    stream.abandon("the node does not answer")
+    await after(passes)
+    await client.aclose()
+    return passes < 20
+
+
+async def interrupted(closing, passes):
+    task = asyncio.create_task(closing)
+    await after(1 + passes)
+    was_running = task.cancel()
+    await asyncio.wait([task])
+    return was_running
+
+
+async def interrupted_session(endpoints, passes):
+    client = await holdfast.connect(endpoints)
+    return await interrupted(client.aclose(), passes)
+
+
+async def interrupted_admin(endpoints, passes):
+    connection = Connection.to(endpoints, 30)
+    for address in endpoints:
+        await connection._connect(address)
+    return await interrupted(connection.close(), passes)
+
+
+@pytest.mark.parametrize("attempt", [session_that_drops_a_connection, interrupted_session, interrupted_admin])
+def test_closing_at_any_moment_leaves_no_socket_open(attempt):
+    """An attempt returns whether there is a later moment to try."""
+
+    async def scenario():
+        loop, sockets, left_open = asyncio.get_running_loop(), [], []
+        connect = loop.sock_connect
+        loop.sock_connect = lambda sock, address: sockets.append(sock) or connect(sock, address)
+        async with scripted_node.ScriptedCluster(2 if attempt is interrupted_admin else 1) as cluster:
+            for passes in itertools.count():
+                has_later_moment = await attempt(cluster.endpoints, passes)
+                await after(1)  # asyncio closes the socket of an aborted transport in its next pass
+                assert sockets
+                left_open += [passes for each in sockets if each.fileno() >= 0]
+                sockets.clear()
+                if not has_later_moment:
+                    return left_open
+
+    assert asyncio.run(scenario()) == []
