@@ -108,7 +108,7 @@ class BlockingClient(Adapter[Client]):
             self._unlooped = copy.copy(client)
             self._unlooped._backend, self._unlooped._home = own_thread, NoLoop()
             self._close_lines = weakref.finalize(self, own_thread.close)
-        self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client))
+        self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client), client._backend.close)
         self._finalizer.atexit = False
 
     def _in_this_process(self) -> BlockingClient:

@@ -18,8 +18,9 @@ from holdfast._process.home_loop import CLOSED
 from holdfast.errors import ClientUnusableError, Reason
 
 T = TypeVar("T")
+Close = Callable[[], Coroutine[Any, Any, None]]
 
-# The time that the session of a client that was never closed has to end, before its loop stops.
+# How long the loop of a client that was never closed keeps running.
 FORGOTTEN_S: Final = 1.0
 
 
@@ -167,23 +168,22 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(self._loop.stop)
         self._wait(self._thread.join)
 
-    def stop_soon(self, inner: weakref.ref[Any]) -> None:
+    def stop_soon(self, inner: weakref.ref[Any], close: Close) -> None:
         """Stops the loop after FORGOTTEN_S, for a client that was garbage-collected without being closed.
 
-        inner: its asyncio client, which is closed first if something still refers to it.
-        Takes no lock, because the garbage collector may run this at any point.
+        inner: its asyncio client, which is closed first if something still refers to it. If not, `close`
+        ends its connections. Takes no lock, because the garbage collector may run this at any point.
         """
         if not self.birth.is_inherited:
             with suppress(RuntimeError):  # closed already
-                self._loop.call_soon_threadsafe(self._loop.call_later, FORGOTTEN_S, self._stop_here, inner)
+                later = self._loop.call_later
+                self._loop.call_soon_threadsafe(later, FORGOTTEN_S, self._stop_here, inner, close)
 
-    def _stop_here(self, inner: weakref.ref[Any]) -> None:
+    def _stop_here(self, inner: weakref.ref[Any], close: Close) -> None:
         self._is_stopped = True
-        if (client := inner()) is None:
-            self._loop.stop()
-        else:
-            self._closing = self._loop.create_task(client.aclose())
-            self._closing.add_done_callback(lambda _: self._loop.stop())
+        client = inner()
+        self._closing = self._loop.create_task(close() if client is None else client.aclose())
+        self._closing.add_done_callback(lambda _: self._loop.stop())
 
 
 def _take(items: queue.SimpleQueue[T]) -> T:

@@ -20,7 +20,8 @@ class BlockingAdminClient(Adapter[AdminClient]):
 
     def __init__(self, thread: LoopThread, client: AdminClient) -> None:
         super().__init__(thread, client)
-        self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client))
+        close = client._connection.close
+        self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client), close)
         self._finalizer.atexit = False
 
     create_namespace = blocking(AdminClient.create_namespace)

@@ -41,8 +41,10 @@ class Relay:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         passes = self._passes
         host, _, port = self._target.rpartition(":")
+        self._writers.append(writer)
+        self._tasks.add(asyncio.current_task())
         there, back = await asyncio.open_connection(host, int(port))
-        self._writers += [writer, back]
+        self._writers.append(back)
         for source, sink in ((reader, back), (there, writer)):
             task = asyncio.create_task(self._pump(source, sink, passes))
             self._tasks.add(task)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import holdfast
+import holdfast.admin
 import pytest
 from holdfast import BlockingClient, Client, Level, RefusedError
 from holdfast._blocking.loop_thread import LoopThread
@@ -191,7 +192,7 @@ def test_async_with_is_not_for_a_blocking_client():
 
 
 def test_a_dropped_client_ends_its_thread(monkeypatch):
-    """Also if a watch was held longer than the client. FORGOTTEN_S is the time its session has to end."""
+    """Also if a watch was held longer than the client."""
     monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0.1)
     with served() as cluster:
         watch = holdfast.connect_blocking(cluster.endpoints).watch(or_snapshot=True)
@@ -204,6 +205,24 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
             thread.join(10)
         assert not thread.is_alive()
         assert {warning.category for warning in caught} == {ResourceWarning}
+
+
+@pytest.mark.parametrize("connect", [holdfast.connect_blocking, holdfast.admin.connect_blocking])
+def test_a_dropped_client_closes_its_sockets_however_soon_its_loop_ends(connect, monkeypatch):
+    """After a stall, the loop finds all its timers due at once."""
+    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0)
+    with served() as cluster, warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        client = connect(cluster.endpoints)
+        if connect is holdfast.admin.connect_blocking:
+            client._thread.run(client._inner._connection._connect(cluster.endpoints[0]))
+        thread, transports = client._thread._thread, client._thread._loop._transports.values()
+        sockets = [each.get_extra_info("socket") for each in transports]
+        with client._thread.turn:
+            del client
+            gc.collect()
+        thread.join(60)
+
+        assert {each.fileno() for each in sockets} == {-1}
 
 
 def test_a_dropped_client_is_closed_before_its_loop_ends(monkeypatch):

@@ -6,6 +6,7 @@ import itertools
 import holdfast
 import pytest
 from holdfast._admin.connection import Connection
+from holdfast._shared.network.transport_error import TransportError
 
 from tests.unit.holdfast import scripted_node
 
@@ -15,12 +16,28 @@ async def after(passes):
         await asyncio.sleep(0)
 
 
-async def session_that_drops_a_connection(endpoints, passes):
+async def dropping_a_connection(endpoints):
     client = await holdfast.connect(endpoints)
     (stream,) = client._backend.streams.ready()
     stream.is_unreachable = True
     stream.abandon("the node does not answer")
+    return client
+
+
+async def session_that_drops_a_connection(endpoints, passes):
+    client = await dropping_a_connection(endpoints)
     await after(passes)
+    await client.aclose()
+    return passes < 20
+
+
+async def session_whose_tasks_are_cancelled(endpoints, passes):
+    """As at the end of `asyncio.run`."""
+    client = await dropping_a_connection(endpoints)
+    await after(passes)
+    for task in (*client._backend._tasks, *client._backend.channels._draining):
+        task.cancel()
+    await after(2)
     await client.aclose()
     return passes < 20
 
@@ -45,7 +62,15 @@ async def interrupted_admin(endpoints, passes):
     return await interrupted(connection.close(), passes)
 
 
-@pytest.mark.parametrize("attempt", [session_that_drops_a_connection, interrupted_session, interrupted_admin])
+@pytest.mark.parametrize(
+    "attempt",
+    [
+        session_that_drops_a_connection,
+        session_whose_tasks_are_cancelled,
+        interrupted_session,
+        interrupted_admin,
+    ],
+)
 def test_closing_at_any_moment_leaves_no_socket_open(attempt):
     """An attempt returns whether there is a later moment to try."""
 
@@ -64,3 +89,20 @@ def test_closing_at_any_moment_leaves_no_socket_open(attempt):
                     return left_open
 
     assert asyncio.run(scenario()) == []
+
+
+def test_a_task_that_has_handled_a_cancellation_can_close_a_client_with_an_open_call():
+    """In such a task, `asyncio.timeout` of Python 3.11.2 raises CancelledError."""
+
+    async def scenario():
+        async with scripted_node.ScriptedCluster() as cluster, Connection.to(cluster.endpoints, 30) as admin:
+            call = admin._channels.open_watch(cluster.endpoints[0])
+            await call.write(b"")
+            asyncio.current_task().cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await after(1)
+            await admin.close()
+            with pytest.raises(TransportError, match="the channel is closed"):
+                await call.read()
+
+    asyncio.run(scenario())

@@ -114,7 +114,11 @@ class ChannelPool:
         if known is not None:
             task = asyncio.ensure_future(known.channel.close(grace_s))
             self._draining[task] = known.channel
-            task.add_done_callback(self._draining.pop)
+            task.add_done_callback(self._drained)
+
+    def _drained(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():  # it may not even have begun, so its channel is left to `close`
+            del self._draining[task]
 
     async def close(self) -> None:
         """Closes all channels and ends their calls, even if it is cancelled.

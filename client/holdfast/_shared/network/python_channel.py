@@ -182,10 +182,11 @@ async def _close(connections: list[_Connection], grace_s: float) -> None:
     It starts no task for each: one that is cancelled before its first step runs no `finally`.
     """
     try:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(grace_s):
-                for connection in connections:
-                    await connection.calls_ended()
+        if grace_s:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(grace_s):
+                    for connection in connections:
+                        await connection.calls_ended()
     finally:
         for connection in connections:
             connection._end("the channel is closed")
