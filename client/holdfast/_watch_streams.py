@@ -7,6 +7,7 @@ Invariants:
   permanent.
 - If the part's shard was split, merged or moved, the part continues immediately at the groups that serve its
   keys now. It is cut into several parts if necessary.
+- A part takes a snapshot that may be stale only after replicas have refused it a current one for MAJORITY_S.
 - A watch that has a shard without a replica within reach is served as a whole by `_watch_relay.py`.
 - The session has the token of an event before the watch has the event.
 
@@ -42,6 +43,8 @@ from holdfast.watch import Watch, WatchPart
 
 MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points; for nodes that answer no pings
 PROBE_AFTER_S: Final = 0.9  # without a message from the node on any stream
+MAJORITY_S: Final = 3.0
+"""How long a part looks for a current snapshot. A node that has failed is dialled again within that time."""
 DROPPED_S: Final = 0.05
 MAP_WAITS_MAX: Final = 3  # for a namespace that the map lacks
 _CALLER: Final = 3  # stack level of the code that dropped the last reference, above `weakref.finalize`
@@ -207,14 +210,10 @@ class WatchSubscriptions:
         if watch.shows_events and (response.events or response.caught_up):
             self._add_to_seen(stream, part, response)
         if response.events or point is not None or response.caught_up:
-            part.attempts = part.tried = 0
+            part.attempts, part.tried, part.refused_at = 0, 0, None
             watch.feed(part, wire.watch_events(response), point, caught_up=response.caught_up)
         if response.HasField("cancelled"):
-            failure = wire.failure(response.cancelled)
-            if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
-                return
-            stream.remove(part)
-            self._cancelled(stream, part, watch, failure)
+            self._cancelled(stream, part, watch, response)
         elif watch.is_full(part):
             part.paused = True
             stream.cancel(part)
@@ -225,8 +224,16 @@ class WatchSubscriptions:
         else:
             add_unknown(self._session, part.watch.namespace, part.keys)
 
-    def _cancelled(self, stream: WatchStream, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
+    def _cancelled(
+        self, stream: WatchStream, part: WatchPart, watch: Watch, last: wire.WatchResponse
+    ) -> None:
         """The node has ended a subscription: subscribes again, unless the failure is permanent."""
+        failure = wire.failure(last.cancelled)
+        if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
+            return
+        stream.remove(part)
+        if failure.reason is Reason.NO_QUORUM and not last.HasField("point") and part.refused_at is None:
+            part.refused_at = self._loop.time()
         if failure.reason is Reason.COMPACTED and watch.or_snapshot:
             part.point = None
             failure = error(Reason.STOPPED, f"it starts again with a snapshot: {failure}")
@@ -334,8 +341,8 @@ class WatchSubscriptions:
 
 
 def _is_new(part: WatchPart) -> bool:
-    """Whether the part has never begun, so that it would miss changes while it waits for a place."""
-    return part.point is None and part.seen is None and not part.in_snapshot
+    """Whether the part has never had a place, so that it would miss changes while it waits for one."""
+    return part.point is None and part.seen is None and not part.in_snapshot and part.refused_at is None
 
 
 async def _start_when_connected(
@@ -425,6 +432,7 @@ class WatchStream:
                 watch.keys_only,
                 places,
                 with_token=watch.shows_events,
+                needs_majority=part.refused_at is None or self._loop.time() < part.refused_at + MAJORITY_S,
             )
         )
 

@@ -97,6 +97,7 @@ class WatchPart:
         "pieces",
         "point",
         "proven_ms",
+        "refused_at",
         "seen",
         "tried",
     )
@@ -117,6 +118,7 @@ class WatchPart:
         self.paused = False
         self.attempts = 0
         self.tried = 0
+        self.refused_at: float | None = None  # when its snapshot was first refused for lack of a majority
         self.node = 0
 
     @property

@@ -52,6 +52,9 @@ class Node(Namespace):
     def map(self) -> ShardMap:
         return ShardMap(1, [Shard("default", s.keys, s.group, 1, (Replica(1, ""),), 1) for s in self.shards])
 
+    def cut_off_refusal(self, _: Shard) -> None:
+        return None
+
     async def pause(self) -> None:
         await asyncio.sleep(self.rng.choice((0, 0.01, 0.05, 0.2)))
 

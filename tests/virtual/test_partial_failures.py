@@ -176,22 +176,6 @@ async def test_a_minority_of_several_nodes_refuses_at_once_what_needs_the_majori
         assert (await stubs.get("k", level=types_pb2.LEVEL_ANY)).item.value == b"v"
 
 
-@with_cluster()
-async def test_without_a_majority_a_watch_gets_its_snapshot_and_then_ends_with_its_point(cluster):
-    written = await cluster.stubs(1).put("k", "v")
-    await asyncio.sleep(1)
-    for node in cluster.others(1):
-        node.kill()
-    await asyncio.sleep(3)
-
-    call = cluster.stubs(1).watch.Watch()
-    await call.write(pb.WatchRequest(watch=1, start=pb.WatchStart(range=pb.KeyRange(), or_snapshot=True)))
-    snapshot, last = await call.read(), await call.read()
-    call.cancel()
-    assert ([event.key for event in snapshot.events], snapshot.caught_up) == ([b"k"], True)
-    assert (last.cancelled.reason, last.point.revision) == (types_pb2.REASON_NO_QUORUM, written.revision)
-
-
 # ---- commands ----
 
 

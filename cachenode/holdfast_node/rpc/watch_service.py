@@ -280,6 +280,7 @@ class WatchStream:
             point=point,
             among=among,
             or_snapshot=start.or_snapshot,
+            needs_majority=start.needs_majority,
             with_previous=start.with_previous,
             keys_only=start.keys_only,
             now=self._context.now(),

@@ -17,10 +17,10 @@ Invariants:
 - What waits for a receiver is bounded: a replay pauses, a live watcher is cancelled with its resume point.
 
 Snapshots: one begins when the replica has proven that it is up to date, so it has every write that was
-acknowledged before. If the proof fails, it begins all the same: a service must be able to start while a shard
-has no majority. Each page is read at the revision that the shard has then. The events that follow are sent
-too, except those that the page of their key already contains. At `caught_up` the receiver has exactly the
-state of that batch's revision.
+acknowledged before. If the proof fails, a watch with `needs_majority` ends. Any other begins all the same: a
+service must be able to start while a shard has no majority. Each page is read at the revision that the shard
+has then. The events that follow are sent too, except those that the page of their key already contains. At
+`caught_up` the receiver has exactly the state of that batch's revision.
 
 Resume points: a point names a group and a revision. It may come from a group whose keys this shard has taken
 over. If that group ended in a merge, the rest of its history is replayed first, with resume points of that
@@ -114,6 +114,7 @@ class WatchHub:
         point: tuple[int, int] | None,
         among: KeyRange | None = None,
         or_snapshot: bool = False,
+        needs_majority: bool = False,
         with_previous: bool = False,
         keys_only: bool = False,
         now: float = 0.0,
@@ -127,6 +128,7 @@ class WatchHub:
             point: (group, revision) to resume at; None: from now, or after a snapshot if `or_snapshot`.
             among: as in Op: which keys of `keys` are watched, in a hashed namespace.
             or_snapshot: start with a snapshot if the events after the point are no longer kept.
+            needs_majority: as in WatchStart.
             with_previous: as in WatchStart.
             keys_only: as in WatchStart.
             now: monotonic seconds, for progress marks.
@@ -138,8 +140,9 @@ class WatchHub:
         self._refuse()
         rooms = (self.budget.room,) if room is None else (room, self.budget.room)
         watcher = Watcher(
-            self, self._group, keys, deliver, with_previous, keys_only, or_snapshot, among, rooms
-        )
+            self, self._group, keys, deliver, with_previous, keys_only, or_snapshot, among, rooms,
+            needs_majority,
+        )  # fmt: skip
         ahead = point if point is not None and self._is_ahead(*point) else None
         if ahead is not None:
             watcher.line, watcher.cursor = ahead  # its resume point, should it end before the proof
@@ -204,9 +207,13 @@ class WatchHub:
         self.resume(watcher)
 
     def _prove_for_snapshot(self, watcher: Watcher) -> None:
-        def begin(_: HoldfastError | None) -> None:
+        def begin(problem: HoldfastError | None) -> None:
             watcher.queued = False
-            self.resume(watcher)
+            if problem is None or not watcher.needs_majority:
+                self.resume(watcher)
+            elif not watcher.closed:
+                message = f"this replica cannot prove that its snapshot is current ({problem}): try another"
+                self._end(watcher, error(Reason.NO_QUORUM, message))
 
         watcher.queued = True  # so nothing else queues it
         self._source.prove(begin)

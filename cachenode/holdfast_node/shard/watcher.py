@@ -183,14 +183,14 @@ class Watcher:
 
     __slots__ = (
         "among", "backlog", "backlog_ends", "closed", "cursor", "deliver", "hub", "keys", "keys_only", "line",
-        "live", "or_snapshot", "pending_bytes", "queued", "replayed_bytes", "rooms", "snapshot", "started",
-        "then", "with_previous",
+        "live", "needs_majority", "or_snapshot", "pending_bytes", "queued", "replayed_bytes", "rooms",
+        "snapshot", "started", "then", "with_previous",
     )  # fmt: skip
 
     def __init__(
         self, hub: Hub, group: int, keys: KeyRange, deliver: Callable[[WatchBatch], None],
         with_previous: bool, keys_only: bool, or_snapshot: bool, among: KeyRange | None = None,
-        rooms: Sequence[ReplayRoom] = (),
+        rooms: Sequence[ReplayRoom] = (), needs_majority: bool = False,
     ) -> None:  # fmt: skip
         self.hub = hub
         self.keys = keys
@@ -199,6 +199,7 @@ class Watcher:
         self.with_previous = with_previous
         self.keys_only = keys_only
         self.or_snapshot = or_snapshot
+        self.needs_majority = needs_majority
         # The group whose revisions `cursor` counts: the hub's, or one that ended in a merge.
         self.line = group
         self.cursor = 0  # everything up to and including this revision was delivered, or does not concern it

@@ -6402,7 +6402,11 @@ type WatchStart struct {
 	// If true, keys and values are also returned as text.
 	Text bool `protobuf:"varint,10,opt,name=text,proto3" json:"text,omitempty"`
 	// If true, responses include a session token in `token`.
-	WithToken     bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	WithToken bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	// With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
+	// NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
+	// then follow as changes. Nodes of 0.4.0 and earlier ignore this field.
+	NeedsMajority bool `protobuf:"varint,12,opt,name=needs_majority,json=needsMajority,proto3" json:"needs_majority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6510,6 +6514,13 @@ func (x *WatchStart) GetText() bool {
 func (x *WatchStart) GetWithToken() bool {
 	if x != nil {
 		return x.WithToken
+	}
+	return false
+}
+
+func (x *WatchStart) GetNeedsMajority() bool {
+	if x != nil {
+		return x.NeedsMajority
 	}
 	return false
 }
@@ -7859,7 +7870,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06cancel\x18\x03 \x01(\v2\x18.holdfast.v1.WatchCancelH\x00R\x06cancel\x12/\n" +
 	"\x05probe\x18\x05 \x01(\v2\x17.holdfast.v1.WatchProbeH\x00R\x05probe\x12\x16\n" +
 	"\x06packed\x18\x04 \x01(\bR\x06packedB\x05\n" +
-	"\x03act\"\xb0\x03\n" +
+	"\x03act\"\xd7\x03\n" +
 	"\n" +
 	"WatchStart\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12+\n" +
@@ -7877,7 +7888,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04text\x18\n" +
 	" \x01(\bR\x04text\x12\x1d\n" +
 	"\n" +
-	"with_token\x18\v \x01(\bR\twithTokenB\x0e\n" +
+	"with_token\x18\v \x01(\bR\twithToken\x12%\n" +
+	"\x0eneeds_majority\x18\f \x01(\bR\rneedsMajorityB\x0e\n" +
 	"\f_prefix_textB\r\n" +
 	"\v_start_textB\v\n" +
 	"\t_end_text\"\x7f\n" +

@@ -338,6 +338,7 @@ class Attempts:
     """The failed attempts of one call. Times are seconds on any one clock.
 
     Attributes:
+        began: when the first one was made.
         count: how many have failed.
         silences: how many of them were sent to a node that was then given up for its silence.
         in_doubt: one of them may have taken effect.
@@ -351,7 +352,7 @@ class Attempts:
         self.silences = 0
         self.in_doubt = False
         self._policy = policy
-        self._began = began
+        self.began = began
         self._deadline = deadline
         self._is_write = is_write
         self._budget = budget
@@ -395,7 +396,7 @@ class Attempts:
         return decide(
             attempt,
             attempt=self.count,
-            elapsed_ms=1000 * (now - self._began),
+            elapsed_ms=1000 * (now - self.began),
             remaining_ms=1000 * (self._deadline - now),
             jitter=jitter,
             budget=self._budget,

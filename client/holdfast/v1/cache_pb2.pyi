@@ -3234,6 +3234,7 @@ class WatchStart(_message.Message):
     END_TEXT_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
+    NEEDS_MAJORITY_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: "default"."""
     or_snapshot: _builtins.bool
@@ -3256,6 +3257,11 @@ class WatchStart(_message.Message):
     """If true, keys and values are also returned as text."""
     with_token: _builtins.bool
     """If true, responses include a session token in `token`."""
+    needs_majority: _builtins.bool
+    """With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
+    NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
+    then follow as changes. Nodes of 0.4.0 and earlier ignore this field.
+    """
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """The keys to watch, which must be in one shard. Otherwise the node answers CROSS_SHARD with the shard map entries,
@@ -3275,10 +3281,11 @@ class WatchStart(_message.Message):
         end_text: _builtins.str | None = ...,
         text: _builtins.bool = ...,
         with_token: _builtins.bool = ...,
+        needs_majority: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text", "text", b"text", "with_previous", b"with_previous", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "keys_only", b"keys_only", "namespace", b"namespace", "needs_majority", b"needs_majority", "or_snapshot", b"or_snapshot", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text", "text", b"text", "with_previous", b"with_previous", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_text: _TypeAlias = _typing.Literal["end_text"]  # noqa: Y015
     _WhichOneofArgType__end_text: _TypeAlias = _typing.Literal["_end_text", b"_end_text"]  # noqa: Y015

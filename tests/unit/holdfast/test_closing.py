@@ -86,7 +86,8 @@ def test_closing_at_any_moment_leaves_no_socket_open(attempt):
                 left_open += [passes for each in sockets if each.fileno() >= 0]
                 sockets.clear()
                 if not has_later_moment:
-                    return left_open
+                    break
+        return left_open
 
     assert asyncio.run(scenario()) == []
 

@@ -49,6 +49,8 @@ PROBE_IDS_A_SECOND: Final = 1_000_000
 """The id of a probe is its time."""
 SILENT_S: Final = 5.0
 """A replica is left if it sends no event for this long, and cannot prove to be younger."""
+MAJORITY_S: Final = 1.0
+"""How long a part looks for a current snapshot. One more proof must fit into the patience of POLICY."""
 GIVE_UP_S: Final = 15.0
 """The feed ends if a part gets nothing for this long. Another node may have better connections."""
 POLICY: Final = replace(retry.PERSISTENT, no_quorum_patience_ms=4000.0)
@@ -362,6 +364,12 @@ class Feed:
     def _reaches(self, node: int) -> bool:
         return node == self._context.node or self._context.is_connected(node)
 
+    def _needs_majority(self, part: _Part) -> bool:
+        """Whether to decline a snapshot that may be stale, in the hope of a better replica."""
+        assert part.shard is not None, "its watch starts"
+        has_time = part.attempts is None or self._now() < part.attempts.began + MAJORITY_S
+        return has_time and self._context.cut_off_refusal(part.shard) is None
+
     def _start_of(self, part: _Part) -> pb.WatchStart:
         topic, (start, end) = self.topic, part.places
         if self._subject.units.hashed:
@@ -374,6 +382,7 @@ class Feed:
             namespace=self._namespace,
             range=keys,
             or_snapshot=self.or_snapshot and part.position is None,
+            needs_majority=self._needs_majority(part),
             with_previous=topic.with_previous,
             keys_only=topic.keys_only,
             text=topic.text,

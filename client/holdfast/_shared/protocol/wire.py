@@ -473,6 +473,7 @@ def watch_start(
     places: KeyRange | None = None,
     *,
     with_token: bool = False,
+    needs_majority: bool = False,
 ) -> bytes:
     """A WatchRequest that starts a watch. It allows the node to pack responses; see `watch_responses`."""
     start = pb.WatchStart(
@@ -482,6 +483,7 @@ def watch_start(
         with_previous=with_previous,
         keys_only=keys_only,
         with_token=with_token,
+        needs_majority=needs_majority,
     )
     if point is not None:
         getattr(start, "from").CopyFrom(

@@ -1,0 +1,142 @@
+"""A watch gets a current snapshot if some replica has one, and starts even if none has."""
+
+from __future__ import annotations
+
+import asyncio
+
+import holdfast
+import pytest
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2
+from holdfast_chaos.cluster.links import CLIENTS, between
+
+from tests.virtual.scenarios import nodes_of, with_cluster
+from tests.virtual.test_one_address import cut_off, load_balancer, tunnel_to
+
+NEW = {b"k": b"new"}
+
+
+async def snapshot_of(client):
+    values = {}
+    async with client.watch(or_snapshot=True) as watch, asyncio.timeout(15):
+        async for item in watch:
+            if isinstance(item, holdfast.Event):
+                values[item.key] = item.value
+            elif item.kind is holdfast.MarkKind.CAUGHT_UP:
+                break
+    return values
+
+
+async def client_of_node_1(cluster, namespace="default"):
+    return await cluster.client(namespace, endpoints=cluster.endpoints.split(",")[0])
+
+
+async def leave_node_1_behind(cluster, for_s=5):
+    await cluster.lead(2)
+    await cluster.stubs(2).put("k", "old")
+    await asyncio.sleep(1)
+    cluster.links.cut(between([1], [2, 3]))
+    await cluster.stubs(2).put("k", "new")
+    await asyncio.sleep(for_s)
+
+
+# ---- a majority lives ----
+
+
+@pytest.mark.parametrize("cut_for_s", [0, 1, 5])
+@with_cluster()
+async def test_the_sdk_takes_no_snapshot_from_a_replica_that_is_cut_off(cluster, cut_for_s):
+    client = await client_of_node_1(cluster)
+    await leave_node_1_behind(cluster, cut_for_s)
+
+    assert await snapshot_of(client) == NEW
+
+
+@pytest.mark.parametrize("ago_s", [0, 1, 30])
+@with_cluster()
+async def test_the_sdk_also_asks_replicas_that_it_has_failed_to_reach(cluster, ago_s):
+    client = await client_of_node_1(cluster)
+    await leave_node_1_behind(cluster)
+    cluster.links.cut(to_majority := between([CLIENTS], [2, 3]))
+    with pytest.raises(holdfast.HoldfastError):
+        await client.get("k", timeout_s=4)
+    cluster.links.restore(to_majority)
+    await asyncio.sleep(ago_s)
+
+    assert await snapshot_of(client) == NEW
+
+
+@with_cluster()
+async def test_behind_a_load_balancer_the_sdk_connects_again_for_a_current_snapshot(cluster):
+    with load_balancer(cluster, 1) as endpoint:
+        client = await cluster.client(endpoints=endpoint)
+        await client.put("k", "old")
+        await asyncio.sleep(1)
+        await (await cut_off(cluster, 1)).put("k", "new")
+
+        assert await snapshot_of(client) == NEW
+
+
+@pytest.mark.parametrize("behind", range(3))
+@with_cluster(4)
+async def test_a_node_that_relays_a_watch_takes_no_snapshot_from_a_replica_that_is_cut_off(cluster, behind):
+    await cluster.create("far", replicas=3)
+    nodes = nodes_of((await cluster.shards("far"))[0])
+    (stranger,) = set(cluster.numbers) - set(nodes)
+    client = await cluster.client("far", endpoints=tunnel_to(cluster, stranger))
+    await client.put("k", "old")
+    await asyncio.sleep(1)
+    cluster.links.cut(between([nodes[behind]], set(nodes) - {nodes[behind]}))
+    await asyncio.sleep(5)
+    await client.put("k", "new")
+
+    assert [await snapshot_of(client) for _ in range(6)] == [NEW] * 6
+
+
+@with_cluster()
+async def test_a_refused_snapshot_does_not_cost_a_watch_the_last_place_of_its_namespace(cluster):
+    await cluster.create("few", replicas=3, limits={"watches": 1})
+    await cluster.lead(2, (await cluster.shards("few"))[0].group)
+    await (await cluster.client("few")).put("k", "new")
+    await asyncio.sleep(1)
+    client = await client_of_node_1(cluster, "few")
+    cluster.links.cut(between([1], [2]))
+
+    assert await snapshot_of(client) == NEW
+
+
+# ---- no majority ----
+
+
+@pytest.mark.parametrize("fault", ["killed", "frozen", "apart"])
+@with_cluster()
+async def test_without_a_majority_the_sdk_takes_the_snapshot_that_it_can_get(cluster, fault):
+    client = await cluster.client()
+    await client.put("k", "new")
+    await asyncio.sleep(1)
+    for node in cluster.others(1):
+        if fault == "killed":
+            node.kill()
+        elif fault == "frozen":
+            node.pause()
+        else:
+            cluster.links.cut(between([node.number], set(cluster.numbers) - {node.number}))
+    await asyncio.sleep(3)
+
+    assert [await snapshot_of(client) for _ in range(3)] == [NEW] * 3
+
+
+@with_cluster()
+async def test_without_a_majority_a_watch_gets_its_snapshot_and_then_ends_with_its_point(cluster):
+    written = await cluster.stubs(1).put("k", "v")
+    await asyncio.sleep(1)
+    for node in cluster.others(1):
+        node.kill()
+    await asyncio.sleep(3)
+
+    call = cluster.stubs(1).watch.Watch()
+    await call.write(pb.WatchRequest(watch=1, start=pb.WatchStart(range=pb.KeyRange(), or_snapshot=True)))
+    snapshot, last = await call.read(), await call.read()
+    call.cancel()
+    assert ([event.key for event in snapshot.events], snapshot.caught_up) == ([b"k"], True)
+    assert (last.cancelled.reason, last.point.revision) == (types_pb2.REASON_NO_QUORUM, written.revision)
