@@ -211,7 +211,10 @@ def show(options: Options, name: str) -> None:
     if options.is_json:
         print_json(settings | figures.json_of(found) | {"consumers": list(map(consumer_fields, consumers))})
         return
-    print_table(("FIELD", "VALUE"), [(field.replace("_", " "), value) for field, value in settings.items()])
+    rows = {field.replace("_", " "): value for field, value in settings.items()}
+    if namespace.limits.bytes:  # it takes the place of the budget
+        del rows["budget bytes"]
+    print_table(("FIELD", "VALUE"), list(rows.items()))
     figures.print_figures(settings | found)
     if consumers:
         click.echo()

@@ -24,9 +24,9 @@ FIGURES = pb.GetNamespaceFiguresResponse(
 )
 
 
-def show(**scripts):
+def show(namespace=SHOP, **scripts):
     with serving(
-        ScriptedAdmin(ListNamespaces=pb.ListNamespacesResponse(namespaces=[SHOP]), **scripts)
+        ScriptedAdmin(ListNamespaces=pb.ListNamespacesResponse(namespaces=[namespace]), **scripts)
     ) as address:
         words = ("namespace", "show", "shop", "--endpoints", address)
         return Console().json(*words), Console().run(*words)
@@ -66,3 +66,12 @@ def test_an_earlier_release_has_unknown_figures():
 
     assert (found["shards"], found["total"], found["recent"]) == (2, None, None)
     assert (text.exit_code, "unknown" in text.stdout, "not support" in text.stderr) == (0, True, True)
+
+
+def test_a_budget_is_not_shown_where_a_limit_on_bytes_takes_its_place():
+    limited = pb.Namespace(name="shop", shards=2, budget_bytes=1024, limits={"bytes": 4096})
+
+    found, text = show(limited, GetNamespaceFigures=FIGURES)
+
+    assert (found["budget_bytes"], "budget" in text.stdout) == (1024, False)
+    assert "budget bytes" in show(GetNamespaceFigures=FIGURES)[1].stdout
