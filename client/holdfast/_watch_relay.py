@@ -226,7 +226,7 @@ class WatchRelay:
         )
         events = self._by_part(wire.watch_events(response), watch)
         for part, piece in parts:
-            part.attempts = part.tried = 0
+            part.attempts, part.tried, part.refused_at = 0, 0, None
             if any(not places.intersect(part.keys).is_empty() for places in forgotten):
                 part.point, part.in_snapshot = None, False
                 self._in_snapshot.add(part)

@@ -108,22 +108,50 @@ async def test_a_refused_snapshot_does_not_cost_a_watch_the_last_place_of_its_na
 # ---- no majority ----
 
 
+def break_nodes(cluster, numbers, fault):
+    for number in numbers:
+        if fault == "killed":
+            cluster.nodes[number].kill()
+        elif fault == "frozen":
+            cluster.nodes[number].pause()
+        else:
+            cluster.links.cut(between([number], set(cluster.numbers) - {number}))
+
+
 @pytest.mark.parametrize("fault", ["killed", "frozen", "apart"])
 @with_cluster()
 async def test_without_a_majority_the_sdk_takes_the_snapshot_that_it_can_get(cluster, fault):
     client = await cluster.client()
     await client.put("k", "new")
     await asyncio.sleep(1)
-    for node in cluster.others(1):
-        if fault == "killed":
-            node.kill()
-        elif fault == "frozen":
-            node.pause()
-        else:
-            cluster.links.cut(between([node.number], set(cluster.numbers) - {node.number}))
+    break_nodes(cluster, [2, 3], fault)
     await asyncio.sleep(3)
 
     assert [await snapshot_of(client) for _ in range(3)] == [NEW] * 3
+
+
+@pytest.mark.parametrize("has_replica", [True, False])
+@pytest.mark.parametrize("fault", ["killed", "frozen", "apart"])
+@with_cluster(4)
+async def test_a_prefix_watch_gets_its_keys_at_any_moment_of_an_outage(cluster, fault, has_replica):
+    """Also if the node notices that it is cut off while it looks for a current snapshot."""
+    await cluster.create("far", replicas=3)
+    last, *others = nodes_of((await cluster.shards("far"))[0])
+    (stranger,) = set(cluster.numbers) - {last, *others}
+    await (await cluster.client("far")).put("k", "new")
+    await asyncio.sleep(1)
+    break_nodes(cluster, others, fault)
+
+    async def first_keys(after_s):
+        await asyncio.sleep(after_s)
+        request = pb.WatchPrefixRequest(namespace="far", or_snapshot=True)
+        call = cluster.stubs(last if has_replica else stranger).watch.WatchPrefix(request)
+        while not (response := await call.read()).events:
+            pass
+        call.cancel()
+        return [event.key for event in response.events]
+
+    assert await asyncio.gather(*map(first_keys, (0, 0.5, 1, 1.5, 2, 6))) == [[b"k"]] * 6
 
 
 @with_cluster()

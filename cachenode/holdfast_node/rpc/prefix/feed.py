@@ -410,12 +410,13 @@ class Feed:
     # ---- failures ----
 
     def _end_if_cut_off(self) -> None:
-        """Snapshots of the node's own replicas are completed first: it may be the last node that is up."""
+        """Snapshots of the replicas that it reaches are completed first: they may be the last that are up."""
         context = self._context
         if not context.unreachable:
             return
-        local = (part for part in self._parts if part.link is not None and part.node == context.node)
-        if self.or_snapshot and any(part.position is None for part in local):
+        incomplete = (part.shard for part in self._parts if part.shard and part.position is None)
+        nodes = {node for shard in incomplete for node, _ in shard.replicas}
+        if self.or_snapshot and nodes.difference(context.unreachable):
             return
         for part in self._parts:
             if part.shard is not None and (refusal := context.cut_off_refusal(part.shard)):
