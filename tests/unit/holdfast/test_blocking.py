@@ -200,8 +200,9 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
         (thread,) = [thread for thread in threading.enumerate() if thread.name == "holdfast"]
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
-            del watch
-            gc.collect()
+            with watch._thread.turn:  # or the loop could end before the collector has warned
+                del watch
+                gc.collect()
             thread.join(10)
         assert not thread.is_alive()
         assert {warning.category for warning in caught} == {ResourceWarning}
