@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from holdfast import InvalidError
+from holdfast._shared.following import Origin, cluster_to_follow
 from holdfast._shared.network.endpoints import find_credentials, parse_endpoints
 from holdfast.units import Units
 
@@ -30,3 +31,16 @@ def test_wrong_endpoints_are_refused_without_their_password(text):
 def test_keys_have_the_same_places_in_every_language(vector):
     units, key = Units(vector["parts"], vector["separator"].encode(), hashed=True), vector["key"].encode()
     assert units.placed(key) == bytes.fromhex(vector["hash"]) + key
+
+
+@pytest.mark.parametrize("vector", VECTORS["following"], ids=lambda vector: vector["name"])
+def test_a_new_cluster_is_followed_as_in_every_language(vector):
+    def origin(text):
+        if text in {"dead", None}:
+            return None
+        name, incarnation = (vector["own"] if text == "untried" else text).split("/")
+        return Origin(name, int(incarnation))
+
+    endpoints, learned = ([origin(text) for text in vector[kind]] for kind in ("endpoints", "learned"))
+    followed = cluster_to_follow(origin(vector["own"]), endpoints, learned, vector["silent_s"])
+    assert followed == origin(vector["follow"])

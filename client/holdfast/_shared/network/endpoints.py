@@ -16,19 +16,25 @@ from holdfast.errors import InvalidTypeError, Reason, TlsError
 
 # A name, an IPv4 address, or an IPv6 address in brackets.
 _HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
+_PORT: Final = re.compile(r"0*[1-9][0-9]{0,4}")
 _BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
 _UNIX_BYTES_MAX: Final = len("unix:") + 107
-_TLS_SCHEMES: Final = ("https", "grpcs")
-# Address schemes that gRPC resolves itself.
-RESOLVER: Final = re.compile(r"^(?:dns:(?://[^/]*/)?|ipv[46]:)(?![0-9]+$)")
+_TLS_SCHEME: Final = re.compile(r"(?:^|[,\s])(?:https|grpcs)://", re.IGNORECASE)
+_SCHEME: Final = re.compile(r"^(?:(?:http|grpc)s?://|dns:/*|ipv[46]:)(?![0-9]+$)", re.IGNORECASE)
+NAME_SERVER: Final = re.compile(r"^dns://(?P<server>[^/]+)/", re.IGNORECASE)
+"""The start of an endpoint whose name is looked up at a particular name server."""
+
+
+def demands_tls(endpoints: str | Iterable[str]) -> bool:
+    """Whether an endpoint is written with https:// or grpcs://."""
+    return bool(_TLS_SCHEME.search(endpoints if isinstance(endpoints, str) else ",".join(endpoints)))
 
 
 def find_credentials(
     tls: Tls | bool | None, endpoints: str | Iterable[str]
 ) -> Callable[[], Credentials] | None:
     """A function that returns the present credentials; None: no TLS. Raises InvalidError."""
-    written = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
-    is_demanded = any(f"{scheme}://" in written.lower() for scheme in _TLS_SCHEMES)
+    is_demanded = demands_tls(endpoints)
     if tls is None:
         tls = from_environment() or is_demanded
     if tls is False:
@@ -59,7 +65,7 @@ def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiTok
 
 
 def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -> tuple[str, ...]:
-    """Parses one or more HOST:PORT, also written with http:// or https://. Raises InvalidError.
+    """Parses one or more HOST:PORT, separated by commas or white space. Raises InvalidError.
 
     source: the argument or variable that has them, for the error.
     """
@@ -69,10 +75,15 @@ def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -
     parts = [part.strip() for several in given for part in several.split(",")]
     if any(("@" in part or has_secret(part)) and not part.startswith("unix:") for part in parts):
         raise invalid(source, "contains a user, a password or a token: write only HOST:PORT")
-    addresses = tuple(_address(part, source) for part in parts if part)
+    addresses = tuple(_address(part, source) for several in parts for part in _words(several))
     if not addresses:
         raise invalid(source, "give at least one HOST:PORT")
     return addresses
+
+
+def _words(text: str) -> list[str]:
+    """Splits at white space, except in the path of a socket."""
+    return [text] if text.startswith("unix:") else text.split()
 
 
 def _address(written: str, source: str) -> str:
@@ -83,15 +94,15 @@ def _address(written: str, source: str) -> str:
                 source, "the path of the socket is too long: go to its folder and write unix:admin.sock"
             )
         return written
-    scheme, mark, rest = written.partition("://")
-    is_url = mark and scheme.lower() in {"http", "grpc", *_TLS_SCHEMES}
-    address = rest.removesuffix("/") if is_url else written
+    address = written.removesuffix("/")
+    name_server = NAME_SERVER.match(address)
+    address = address[name_server.end() :] if name_server else _SCHEME.sub("", address)
     host, _, port = address.rpartition(":")
-    if not (host and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16):
+    if not (host and _PORT.fullmatch(port) and int(port) < 1 << 16):
         missing = f"; with the default port it is {address}:7400" if _HOST.fullmatch(address) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{missing}")
-    if not _HOST.fullmatch(RESOLVER.sub("", host)):
+    if not _HOST.fullmatch(host):
         brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
-    names_a_name_server = address.startswith("dns://") and not address.startswith("dns:///")
-    return address if names_a_name_server else RESOLVER.sub("", address)
+    address = f"{host}:{int(port)}"
+    return f"dns://{name_server['server']}/{address}" if name_server else address

@@ -33,7 +33,7 @@ from holdfast._shared.network import direct, failures
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.dialling import Dial, Race
-from holdfast._shared.network.endpoints import RESOLVER
+from holdfast._shared.network.endpoints import NAME_SERVER
 from holdfast._shared.network.lookups import Lookups, without_localhost
 from holdfast._shared.network.transport_error import TransportError
 
@@ -219,7 +219,7 @@ class _Connection(asyncio.Protocol):
         self.h2.initiate_connection()
         self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: CALL_WINDOW_BYTES})
         self.h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
-        self._address = RESOLVER.sub("", address, count=1)
+        self._address = NAME_SERVER.sub("", address, count=1)
         self._name_server = address.split("/")[2] if address.startswith("dns://") else ""
         self._credentials = None if address.startswith("unix:") else credentials
         self._loop = asyncio.get_running_loop()
