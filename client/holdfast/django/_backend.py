@@ -1,4 +1,9 @@
-"""Django's cache API. Each method is written once, as a coroutine for threads and tasks; see `callers.py`."""
+"""Django's cache API. Each method is written once, as a coroutine for threads and tasks; see `callers.py`.
+
+Invariant: the application's code runs where Django's own backends run it. In an async method, a callable
+default runs in the caller's task, while KEY_FUNCTION and pickling run in the request's thread. Work that
+continues in the background gets finished keys and bytes.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,12 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
+from django.core.cache.backends.base import (
+    DEFAULT_TIMEOUT,
+    MEMCACHE_MAX_KEY_LENGTH,
+    BaseCache,
+    default_key_func,
+)
 
 from holdfast._process import fork_guard
 from holdfast.blocking import BlockingClient
@@ -22,7 +32,16 @@ from holdfast.django._options import Options, misconfigured, options_of
 from holdfast.django._protections import Matches
 from holdfast.django._sessions import COPY, SESSION, SessionCopies, Sessions
 from holdfast.django._store import Store
-from holdfast.django._values import KEY_MAX, MISSING, lifetime_ms, loads, prefix_of, shortened
+from holdfast.django._values import (
+    KEY_MAX,
+    MISSING,
+    are_scalars,
+    in_django_thread,
+    lifetime_ms,
+    loads,
+    prefix_of,
+    shortened,
+)
 from holdfast.errors import InvalidError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
@@ -141,10 +160,33 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         name = operations.store.prefix + _encoded(made)
         return operations, name if len(name) <= KEY_MAX else shortened(name)
 
-    def _places(self, keys: Iterable[Any], version: Version) -> dict[Operations, dict[bytes, Any]]:
+    def _has_custom_keys(self) -> bool:
+        """Whether the application's code takes part in making keys. It may then read the request's tenant."""
+        return not (
+            self.key_func is default_key_func
+            and type(self).make_key is BaseCache.make_key
+            and type(self).validate_key is HoldfastCache.validate_key
+            and type(self.key_prefix) is str
+        )
+
+    async def _making_keys(self, caller: Caller, keys: Iterable[Any], make: Callable[[], T]) -> T:
+        """Calls `make`, in Django's thread if making these keys may run the application's code."""
+        if isinstance(caller, ThreadCaller) or (are_scalars(keys) and not self._has_custom_keys()):
+            return make()
+        return await in_django_thread(make)
+
+    async def _locate(self, caller: Caller, key: Any, version: Version) -> tuple[Operations, bytes]:
+        return await self._making_keys(caller, [key], lambda: self._place(key, version))
+
+    async def _locate_all(
+        self, caller: Caller, keys: Iterable[Any], version: Version
+    ) -> dict[Operations, dict[bytes, Any]]:
+        listed = list(keys)
+        located = await self._making_keys(
+            caller, listed, lambda: [self._place(key, version) for key in listed]
+        )
         places: dict[Operations, dict[bytes, Any]] = defaultdict(dict)
-        for key in keys:
-            operations, name = self._place(key, version)
+        for key, (operations, name) in zip(listed, located, strict=True):
             places[operations][name] = key
         return places
 
@@ -163,7 +205,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._noted(operations, name, finished(operations.get(caller, name, default)))
 
     async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
-        caller, (operations, name) = self._alias.caller(blocks=False), self._place(key, version)
+        caller = self._alias.caller(blocks=False)
+        operations, name = await self._locate(caller, key, version)
         return self._noted(operations, name, await operations.get(caller, name, default))
 
     def _noted(self, operations: Operations, name: bytes, value: Any) -> Any:
@@ -172,12 +215,12 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return value
 
     async def _has_key(self, caller: Caller, key: Any, version: Version = None) -> bool:
-        operations, name = self._place(key, version)
+        operations, name = await self._locate(caller, key, version)
         return await operations.get(caller, name) is not MISSING
 
     async def _get_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> dict[Any, Any]:
         found: dict[Any, Any] = {}
-        for operations, names in self._places(keys, version).items():
+        for operations, names in (await self._locate_all(caller, keys, version)).items():
             values = await operations.get_many(caller, names)
             found |= {key: values[name] for name, key in names.items() if values[name] is not MISSING}
         return found
@@ -185,11 +228,13 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _get_or_set(
         self, caller: Caller, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> Any:
-        (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
+        (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
         if callable(default):
             if switch.is_off():
                 return default() if isinstance(caller, ThreadCaller) else await called(default)
-            return await operations.get_or_load(caller, name, default, ttl_ms)
+            return await operations.get_or_load(
+                caller, name, default, ttl_ms, has_custom_key=self._has_custom_keys()
+            )
         if (value := await operations.get(caller, name)) is not MISSING:
             return value
         if type(default) is not int and operations.transactions.open(caller, only_written=True):
@@ -215,7 +260,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         nx: bool = False,
     ) -> bool:
         """Returns whether the value was stored. nx: as `add`."""
-        (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
+        (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
         if nx:
             return await operations.add(caller, name, value, ttl_ms)
         if name == _missed.get():
@@ -227,7 +272,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         self, caller: Caller, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> list[Any]:
         failed = []
-        for operations, names in self._places(data, version).items():
+        for operations, names in (await self._locate_all(caller, data, version)).items():
             values = {name: data[key] for name, key in names.items()}
             failed += [names[name] for name in await operations.set(caller, values, self._ttl_ms(timeout))]
         return failed
@@ -240,7 +285,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _touch(
         self, caller: Caller, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> bool:
-        operations, name = self._place(key, version)
+        operations, name = await self._locate(caller, key, version)
         return await operations.touch(caller, name, self._ttl_ms(timeout))
 
     async def _incr(
@@ -253,7 +298,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         ignore_key_check: bool = False,
     ) -> Any:
         """ignore_key_check: a missing key counts as 0, and never expires."""
-        operations, name = self._place(key, version)
+        operations, name = await self._locate(caller, key, version)
         value = await operations.incr(caller, name, delta)
         if value is MISSING and ignore_key_check:
             await operations.add(caller, name, 0, None, is_lock=False)
@@ -265,7 +310,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _incr_version(self, caller: Caller, key: Any, delta: int = 1, version: Version = None) -> int:
         """Keeps the timeout, as django-redis does."""
         old: int = self.version if version is None else version
-        operations, name = self._place(key, old)
+        operations, name = await self._locate(caller, key, old)
         value, left_ms = await operations.get(caller, name), await operations.left_ms(caller, name)
         if value is MISSING:
             raise ValueError(f"Key '{key}' not found")
@@ -283,12 +328,12 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # ---- deleting ----
 
     async def _delete(self, caller: Caller, key: Any, version: Version = None) -> bool:
-        operations, name = self._place(key, version)
+        operations, name = await self._locate(caller, key, version)
         return bool(await operations.delete(caller, [name]))
 
     async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> int:
         """Returns how many existed, as django-redis does."""
-        places = self._places(keys, version)
+        places = await self._locate_all(caller, keys, version)
         return sum([await operations.delete(caller, names) for operations, names in places.items()])
 
     async def _clear(self, caller: Caller) -> None:
@@ -306,7 +351,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def _ttl(self, caller: Caller, key: Any, version: Version = None) -> int | None:
         """The seconds until the key expires. 0: it is missing. None: it never expires."""
-        operations, name = self._place(key, version)
+        operations, name = await self._locate(caller, key, version)
         left_ms = await operations.left_ms(caller, name)
         return None if left_ms is None else (left_ms + 500) // 1000
 
@@ -316,9 +361,10 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _keys(self, caller: Caller, search: str, version: Version = None) -> list[str]:
         """The keys that match a pattern of Redis. During an outage there are none."""
         found = []
-        for operations, start, matches in self._searches(search, version):
+        head, searches = await self._searches(caller, search, version)
+        for operations, start, matches in searches:
             names = await operations.scan(caller, start, matches, Patience.NONE) or {}
-            skipped = len(operations.store.prefix) + len(_encoded(self.make_key("", version)))
+            skipped = len(operations.store.prefix) + len(head)
             found += [name[skipped:].decode(errors="replace") for name in names if names[name]]
         return found
 
@@ -327,7 +373,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> int:
         """Returns how many keys it has deleted. During an outage, all that begin as the pattern does go."""
         del itersize
-        count, searches = 0, self._searches(pattern, version)
+        count = 0
+        _, searches = await self._searches(caller, pattern, version)
         for operations, start, matches in searches:
             names = await operations.scan(caller, start, matches, Patience.ELECTION)
             if names is not None:
@@ -338,11 +385,18 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
                 await operations.delete_range(caller, start)
         return count
 
-    def _searches(self, pattern: str, version: Version) -> list[tuple[Operations, bytes, Matches]]:
-        """For each store that may have such keys: how their names begin, and the test of a name."""
+    def _key_head(self, pattern: str, version: Version) -> bytes:
+        """Returns what the key function puts in front of a key."""
         if not str(self.make_key(pattern, version)).endswith(pattern):
             raise ValueError("patterns need a KEY_FUNCTION whose result ends with the key")
-        head, glob = _encoded(self.make_key("", version)), _encoded(pattern)
+        return _encoded(self.make_key("", version))
+
+    async def _searches(
+        self, caller: Caller, pattern: str, version: Version
+    ) -> tuple[bytes, list[tuple[Operations, bytes, Matches]]]:
+        """Returns the head of the keys and, for each store that may have matches, a prefix and a test."""
+        head = await self._making_keys(caller, [pattern], lambda: self._key_head(pattern, version))
+        glob = _encoded(pattern)
         start = globs.start_of(glob)
         stores = [self._alias.operations_for(start.decode(errors="replace"))]
         if stores[0] is self._alias.values and SESSION.encode().startswith(start):
@@ -354,7 +408,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
             searches.append(
                 (operations, shortened(before + start).partition(b"\xff")[0], expression.fullmatch)
             )
-        return searches
+        return head, searches
 
     ttl, attl = _both(_ttl)
     persist, apersist = _both(_persist)
@@ -383,10 +437,14 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         """
         del sleep
         options = self._alias.options
-        name = prefix_of("django-lock", str(self.key_prefix)) + _encoded(self.make_key(key, version))
+
+        def make_name() -> bytes:
+            prefix = prefix_of("django-lock", str(self.key_prefix))
+            return shortened(prefix + _encoded(self.make_key(key, version)))
+
         return Lock(
             options.connect(options.lock_namespace),
-            shortened(name),
+            make_name if self._has_custom_keys() or not are_scalars([key]) else make_name(),
             timeout,
             blocking=blocking,
             blocking_timeout=blocking_timeout,

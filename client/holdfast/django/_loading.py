@@ -5,14 +5,14 @@ from __future__ import annotations
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.protocol.arguments import TTL_MS_MAX
 from holdfast._shared.system import elapsed_ms
 from holdfast.django._options import Options
 from holdfast.django._store import Store
-from holdfast.django._values import MISSING, REFRESHED, dumped, dumps, loads
+from holdfast.django._values import MISSING, REFRESHED, dumped, dumps, in_django_thread, unpickled
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
@@ -20,6 +20,7 @@ from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import Loader, Packer, Prepared
 from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
+from holdfast.patterns._transactions import django_db
 from holdfast.patterns._values.codec import Codec
 from holdfast.types import Reading
 
@@ -37,6 +38,7 @@ class Load:
 
     Attributes:
         result: None until it has run.
+        is_bound_to_caller: the function may depend on the request's tenant, which a refresh would not have.
     """
 
     def __init__(
@@ -44,13 +46,16 @@ class Load:
     ) -> None:
         self.key = key
         self.result: Loaded | None = None
+        self.is_bound_to_caller = False
+        self.codec = _Codec()
         self._caller, self._function, self._ttl_ms, self._settings = caller, function, ttl_ms, settings
         self._in_thread = isinstance(caller, ThreadCaller)
 
     @property
     def loader(self) -> Loader:
         """The function is also its argument, so that a session in it is found."""
-        return Loader(self._plain if self._in_thread else self._awaited, "call", _CODEC, (self._function,))
+        call = self._plain if self._in_thread else self._awaited
+        return Loader(call, "call", self.codec, (self._function,), is_bound_to_caller=self.is_bound_to_caller)
 
     async def run(self) -> Loaded:
         return self._plain(self._function) if self._in_thread else await self._awaited(self._function)
@@ -84,14 +89,36 @@ async def _result_of(pending: Awaitable[Any]) -> Any:
     return await pending
 
 
+async def has_tenant(caller: Caller) -> bool:
+    """Whether a database connection of the caller's request has chosen a tenant."""
+    if isinstance(caller, ThreadCaller):
+        return django_db.has_tenant()
+    return await in_django_thread(django_db.has_tenant)
+
+
+class _Pickled(NamedTuple):
+    data: bytes
+
+
 class _Codec(Codec):
-    def decode(self, data: bytes, key: bytes | None = None) -> Any:  # noqa: ARG002 - it has no rows
-        if (value := loads(data)) is MISSING:
+    """Leaves values pickled, because `decode` cannot switch to Django's thread. Each call has its own."""
+
+    def __init__(self) -> None:
+        self._unreadable: set[bytes] = set()
+
+    def decode(self, data: bytes, key: bytes | None = None) -> _Pickled:  # noqa: ARG002 - it has no rows
+        if data in self._unreadable:
             raise ValueError("it cannot be read")
-        return value
+        return _Pickled(data)
 
-
-_CODEC: Final = _Codec(None, None)
+    async def unpickle(self, caller: Caller, fetched: Fetched[Any]) -> Fetched[Any] | None:
+        """Returns None if the value cannot be read. `decode` then rejects it, so it counts as missing."""
+        if not isinstance(fetched.value, _Pickled):
+            return fetched
+        if (value := await unpickled(caller, fetched.value.data)) is MISSING:
+            self._unreadable.add(fetched.value.data)
+            return None
+        return fetched._replace(value=value)
 
 
 class _Packer(Packer):
@@ -137,10 +164,14 @@ class Loading:
 
     async def fetch(self, caller: Caller, load: Load) -> Fetched[Any]:
         """One caller of all processes runs the function, and a concurrent delete wins."""
-        return await self._reader.fetch(caller, Wanted(load.key), load.loader)
+        while True:
+            fetched = await self._reader.fetch(caller, Wanted(load.key), load.loader)
+            if readable := await load.codec.unpickle(caller, fetched):
+                return readable
 
     async def hit(self, caller: Caller, load: Load) -> Fetched[Any] | None:
         """Only reads, and starts a refresh that is due."""
         began_ms, settings = elapsed_ms(), self.settings
         readings = {Wanted(load.key): await caller.read(load.key, settings.bound_ms, settings.limit_s)}
-        return (await self._reader.hits(caller, readings, load.loader, began_ms)).get(load.key)
+        hit = (await self._reader.hits(caller, readings, load.loader, began_ms)).get(load.key)
+        return await load.codec.unpickle(caller, hit) if hit else None

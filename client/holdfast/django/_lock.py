@@ -6,16 +6,19 @@ import inspect
 import math
 import sys
 import threading
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final, Self
 
+from holdfast._process.home_loop import running_loop
 from holdfast._shared.protocol.argument_types import real
 from holdfast.blocking import BlockingClient
+from holdfast.django._values import in_django_thread
 from holdfast.patterns import LeaseLostError, LockTimeoutError, PatternError
 from holdfast.patterns._arguments import duration_ms
 from holdfast.patterns._locks.blocks import ThreadBlock
 from holdfast.patterns._locks.claims import Permits
-from holdfast.patterns._locks.holds import F, Hold
+from holdfast.patterns._locks.holds import B, F, Hold
 from holdfast.patterns._locks.leases import Lease, check_never_evicts
 from holdfast.patterns._outages.callers import caller_of, finished
 
@@ -41,25 +44,60 @@ class NotOwnedError(LeaseLostError, LockError, RedisNotOwnedError):
     """The lock has expired."""
 
 
+class _HoldPerCall(Hold):
+    """A decorator that names its lock whenever it takes it."""
+
+    def __init__(self, client: BlockingClient, make_permits: Callable[[], Permits], wait_s: float) -> None:
+        super().__init__(client, Permits(b"", [], 0), wait_s, may_block=True)
+        self._blocking_client, self._make_permits = client, make_permits
+
+    def _again(self) -> Hold:
+        return _HoldPerCall(self._blocking_client, self._make_permits, self._wait_s)
+
+    def _new_block(self, kind: type[B]) -> B:
+        if kind is ThreadBlock:
+            self._permits = self._make_permits()
+        return super()._new_block(kind)
+
+    async def __aenter__(self) -> Lease:
+        self._permits = await in_django_thread(self._make_permits)
+        return await super().__aenter__()
+
+
 class Lock:
-    """See `HoldfastCache.lock`. While it is held, it also has the attributes of its `Lease`."""
+    """See `HoldfastCache.lock`. While it is held, it also has the attributes of its `Lease`.
+
+    `name` is a function if it depends on the application's code, and so perhaps on the request's tenant. The
+    function is called right away, except on an event loop: there it is called at the lock's first use.
+    """
 
     def __init__(
         self,
         client: BlockingClient,
-        name: bytes,
+        name: bytes | Callable[[], bytes],
         timeout: float | None,
         *,
         blocking: bool,
         blocking_timeout: float | None,
         thread_local: bool,
     ) -> None:
-        self.name, self.timeout, self.blocking = name, timeout, blocking
+        self.timeout, self.blocking = timeout, blocking
         self.blocking_timeout, self._client = blocking_timeout, client
-        ttl_ms = duration_ms(timeout, "timeout") if timeout else RENEWED_MS
-        self._permits = Permits(name, [name], ttl_ms, is_renewed=not timeout)
+        self._ttl_ms = duration_ms(timeout, "timeout") if timeout else RENEWED_MS
         self._local = threading.local() if thread_local else SimpleNamespace()
-        self._hold = Hold(client, self._permits, self._wait_s(None, None), may_block=True)
+        self._given_name = name
+        self._name = name() if callable(name) and not running_loop() else name
+        self._hold: Hold | None = None
+        self._default_wait_s = self._wait_s(None, None)
+
+    @property
+    def name(self) -> bytes:
+        if callable(self._name):
+            self._name = self._name()
+        return self._name
+
+    def _permits(self, name: bytes) -> Permits:
+        return Permits(name, [name], self._ttl_ms, is_renewed=not self.timeout)
 
     def _wait_s(self, blocking: bool | None, limit: float | None) -> float:
         limit = self.blocking_timeout if limit is None else limit
@@ -79,7 +117,7 @@ class Lock:
         return True
 
     def _take(self, wait_s: float, *, in_generator: bool) -> None:
-        block = ThreadBlock(caller_of(self._client, blocks=True), self._permits)
+        block = ThreadBlock(caller_of(self._client, blocks=True), self._permits(self.name))
         try:
             block.enter(wait_s, in_generator=in_generator)
         except LockTimeoutError as problem:
@@ -133,13 +171,23 @@ class Lock:
         self._leave(problem)
 
     async def __aenter__(self) -> Lease:
+        name = await in_django_thread(lambda: self.name) if callable(self._name) else self._name
+        self._hold = self._hold or self._hold_of(name)
         return await self._hold.__aenter__()
 
     async def __aexit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
+        assert self._hold is not None
         await self._hold.__aexit__(kind, problem, trace)
 
+    def _hold_of(self, name: bytes) -> Hold:
+        return Hold(self._client, self._permits(name), self._default_wait_s, may_block=True)
+
     def __call__(self, function: F) -> F:
-        return self._hold(function)
+        """Decorates a function. Each call makes the name anew, because calls come from different requests."""
+        make_name = self._given_name
+        if not callable(make_name):
+            return self._hold_of(make_name)(function)
+        return _HoldPerCall(self._client, lambda: self._permits(make_name()), self._default_wait_s)(function)
 
     def __getattr__(self, name: str) -> Any:
         if name == "is_held":

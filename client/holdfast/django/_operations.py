@@ -11,12 +11,12 @@ from typing import Any
 
 from holdfast._shared.system import elapsed_ms
 from holdfast.django._changes import DELETED, Change, Transactions
-from holdfast.django._loading import Load, Loading
+from holdfast.django._loading import Load, Loading, has_tenant
 from holdfast.django._options import Options
 from holdfast.django._protections import Matches, Protections
 from holdfast.django._sessions import SessionCopies, Unread, not_saved
-from holdfast.django._store import Store, together
-from holdfast.django._values import MISSING, NEVER_MS, data_of, dumped, dumps, loads
+from holdfast.django._store import NOT_AN_INT64, Store, together
+from holdfast.django._values import INT64, MISSING, NEVER_MS, all_unpickled, data_of, dumped, unpickled
 from holdfast.patterns._loading.loader import enclosing_keys
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
@@ -39,9 +39,9 @@ class Operations:
 
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         if change := self.transactions.find(key):
-            return loads(change.current, default)
+            return await unpickled(caller, change.current, default)
         reading = await self.store.read(caller, key)
-        return default if reading is None else loads(reading.value, default)
+        return default if reading is None else await unpickled(caller, reading.value, default)
 
     async def get_many(self, caller: Caller, keys: Collection[bytes]) -> dict[bytes, Any]:
         """With MISSING for those that have no value."""
@@ -51,7 +51,7 @@ class Operations:
             some = asked[first : first + AT_ONCE]
             readings = await caller.run(caller.cluster.read_many(some, store.bound_ms, store.limit_s))
             found.update(zip(some, map(data_of, readings), strict=True))
-        return {key: loads(data) for key, data in found.items()}
+        return await all_unpickled(caller, found)
 
     async def left_ms(self, caller: Caller, key: bytes) -> int | None:
         """0: the key is missing. None: it never expires."""
@@ -101,12 +101,20 @@ class Operations:
         return [key for key, is_stored in zip(stored, outcomes, strict=True) if not is_stored]
 
     async def get_or_load(
-        self, caller: Caller, key: bytes, function: Callable[[], Any], ttl_ms: int | None
+        self,
+        caller: Caller,
+        key: bytes,
+        function: Callable[[], Any],
+        ttl_ms: int | None,
+        *,
+        has_custom_key: bool,
     ) -> Any:
         change = self.transactions.find(key)
-        if change and (value := loads(change.current)) is not MISSING:
+        if change and (value := await unpickled(caller, change.current)) is not MISSING:
             return value
         load = Load(caller, key, function, ttl_ms, self._loading.settings)
+        if self._loading.settings.stale_ms:
+            load.is_bound_to_caller = has_custom_key or await has_tenant(caller)
         if self._follows is not True and self._must_not_wait(key):
             hit = await self._loading.hit(caller, load)
             return hit.value if hit else await self._load_and_add(caller, load)
@@ -117,7 +125,7 @@ class Operations:
         if not self.transactions.open(caller, only_written=True):
             value = await self._winner(caller, load, value)
         if self.transactions.open(caller) and await self.get(caller, key) is MISSING:
-            self.keep(caller, key, value, ttl_ms)
+            await self.keep(caller, key, value, ttl_ms)
         return value
 
     def _must_not_wait(self, key: bytes) -> bool:
@@ -135,7 +143,7 @@ class Operations:
                 self.protections.loaded(caller, load.key, revision)
             if revision != 0:
                 return value
-        return loads(data_of(await caller.read(load.key, None, self.store.limit_s)), value)
+        return await unpickled(caller, data_of(await caller.read(load.key, None, self.store.limit_s)), value)
 
     async def _winner(self, caller: Caller, load: Load, value: Any) -> Any:
         """What the cache has after a load: another caller may have stored a value meanwhile."""
@@ -144,13 +152,14 @@ class Operations:
         if load.result and (reading is None or reading.value == load.result.data):
             self.protections.loaded(caller, load.key, 0 if reading is None else reading.revision)
             return value
-        return loads(data_of(reading), value)
+        return await unpickled(caller, data_of(reading), value)
 
-    def keep(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> None:
+    async def keep(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> None:
         """Lets the transaction read back a value that may be outdated or uncommitted. Nobody else gets it."""
+        data = (await dumped(caller, {key: value}))[key]
         before = self.transactions.find(key)
         mark = None if before is None or before.mark is None else 0
-        change = Change(dumps(value, key), mark, elapsed_ms(), ttl_ms)
+        change = Change(data, mark, elapsed_ms(), ttl_ms)
         self.transactions.hold(self.transactions.open(caller)[0], key, change)
 
     # ---- deleting ----
@@ -207,15 +216,36 @@ class Operations:
     async def incr(self, caller: Caller, key: bytes, delta: Any) -> Any:
         """See `Store.incr`."""
         if change := self.transactions.find(key):
-            if (value := loads(change.current)) is MISSING:
+            if (value := await unpickled(caller, change.current)) is MISSING:
                 return MISSING
             if change.mark is not None:
-                self._replace(key, change._replace(data=dumps(value + delta, key)))
-                return value + delta
+                total = value + delta
+                self._replace(key, change._replace(data=(await dumped(caller, {key: total}))[key]))
+                return total
             for changes in self.transactions.known():  # `get_or_set` has begun a counter, which all share
                 changes.forget(key)
             await self.add(caller, key, value, change.left_ms, is_lock=False)
-        return await caller.run(self.store.incr(caller.cluster, key, delta))
+        if type(delta) is int and delta in INT64:
+            total = await caller.run(self.store.incr(caller.cluster, key, delta))
+            if total is not NOT_AN_INT64:
+                return total
+        return await self._incr_in_caller(caller, key, delta)
+
+    async def _incr_in_caller(self, caller: Caller, key: bytes, delta: Any) -> Any:
+        """Adds what the cluster cannot add, such as a float, a Decimal, or a number beyond 64 bits."""
+        store, cluster = self.store, caller.cluster
+        while (seen := await caller.run(store.read_for_update(cluster, key))) is not None:
+            if (value := await unpickled(caller, seen.value)) is MISSING:
+                return MISSING
+            total = value + delta
+            if (data := (await dumped(caller, {key: total}))[key]) is None:
+                return MISSING
+            is_updated = await caller.run(store.update(cluster, key, seen, data))
+            if is_updated is None:
+                break
+            if is_updated:
+                return total
+        return None
 
     async def touch(self, caller: Caller, key: bytes, ttl_ms: int | None) -> bool:
         if ttl_ms == 0:
@@ -239,7 +269,7 @@ class SessionOperations(Operations):
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         reading = await self.store.read(caller, key)
         if reading is not None:
-            return loads(reading.value, default)
+            return await unpickled(caller, reading.value, default)
         is_for_django = default is None and not caller.cluster.invalidations.covers(key)
         return Unread(key) if is_for_django else default
 
@@ -264,7 +294,7 @@ class CopyOperations(Operations):
     async def fill(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> bool:
         """The `set` after a miss."""
         if self.transactions.find(key) or self.transactions.open(caller, only_written=True):
-            self.keep(caller, key, value, ttl_ms)
+            await self.keep(caller, key, value, ttl_ms)
             return True
         if ttl_ms == 0 or (data := (await dumped(caller, {key: value}))[key]) is None:
             return False

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from holdfast._shared.cached_values import RESERVED
 from holdfast.django._options import Options
-from holdfast.django._store import Store, latest, put_if, together
+from holdfast.django._store import Store, put_if, together
 from holdfast.django._values import data_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._caching import caching
@@ -96,8 +96,7 @@ class Sessions(SessionCopies):
     async def _read_again(self, cluster: Cluster, key: bytes) -> Reading | None:
         if cluster.invalidations.covers(key):
             return None
-        read = partial(latest, cluster.client, key)
-        return await cluster.attempt(key, read, self.limit_s, patience=self.patience)
+        return await self.read_for_update(cluster, key)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)

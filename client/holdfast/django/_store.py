@@ -17,7 +17,7 @@ from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol.arguments import TTL_MS_MIN, Compare, Step
 from holdfast.client import Client
 from holdfast.django._options import Options
-from holdfast.django._values import INT64, MISSING, NEVER_MS, data_of, dumps, loads
+from holdfast.django._values import MISSING, NEVER_MS, data_of
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._caching import caching
 from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
@@ -30,6 +30,7 @@ from holdfast.types import Level, Reading
 T = TypeVar("T")
 
 PAGE_KEYS: Final = 500
+NOT_AN_INT64: Final = object()
 
 
 class Store:
@@ -89,10 +90,31 @@ class Store:
         finally:
             is_abandoned = True
 
-    async def incr(self, cluster: Cluster, key: bytes, delta: Any) -> Any:
-        """The new value. MISSING: there is none. None: the cluster has not answered."""
+    async def incr(self, cluster: Cluster, key: bytes, delta: int) -> Any:
+        """Returns the new value, MISSING if there is none, or None if the cluster has not answered.
+
+        Returns NOT_AN_INT64, and changes nothing, if the value or the sum is not a 64-bit integer.
+        """
         incr = partial(_incr, cluster.client, key, delta)
         return await cluster.attempt(key, incr, self.limit_s, patience=self.patience)
+
+    async def read_for_update(self, cluster: Cluster, key: bytes) -> Reading | None:
+        """Reads the latest value, and waits as long as a write would. None: the cluster has not answered."""
+        read = partial(latest, cluster.client, key)
+        return await cluster.attempt(key, read, self.limit_s, patience=self.patience)
+
+    async def update(self, cluster: Cluster, key: bytes, seen: Reading, data: bytes) -> bool | None:
+        """Replaces a value and keeps its timeout. False: it has changed. None: there was no answer."""
+
+        async def update() -> bool:
+            ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
+            try:
+                await caching(cluster.client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
+            except ConditionFailedError:
+                return False
+            return True
+
+        return await cluster.attempt(key, update, self.limit_s, patience=self.patience)
 
     async def touch(self, cluster: Cluster, key: bytes, ttl_ms: int | None) -> bool:
         async def touch() -> bool:
@@ -187,24 +209,11 @@ async def put_if(
     return 0
 
 
-async def _incr(client: Client, key: bytes, delta: Any) -> Any:
-    if type(delta) is int and delta in INT64:
-        try:
-            done = await caching(client).txn([Compare.exists(key)], [Step.increment(key, delta)])
-        except HoldfastError as problem:
-            if problem.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
-                raise
-        else:
-            return done.results[0].number if done else MISSING
-    # The cluster cannot add these: a float, a Decimal, or more than 64 bits.
-    while (value := loads((seen := await latest(client, key)).value)) is not MISSING:
-        total = value + delta
-        if (data := dumps(total, key)) is None:
-            break
-        ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
-        try:
-            await caching(client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
-        except ConditionFailedError:
-            continue
-        return total
-    return MISSING
+async def _incr(client: Client, key: bytes, delta: int) -> Any:
+    try:
+        done = await caching(client).txn([Compare.exists(key)], [Step.increment(key, delta)])
+    except HoldfastError as problem:
+        if problem.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
+            raise
+        return NOT_AN_INT64
+    return done.results[0].number if done else MISSING

@@ -3,6 +3,8 @@
 A 64-bit int is decimal text, which the cluster can increment. Everything else is a pickle, compressed if it
 would be too large otherwise. Values that begin with RESERVED are marks, and count as missing.
 With STALE_FOR, what `get_or_set` has loaded follows after REFRESHED.
+
+Pickling and unpickling run the application's code, so async methods do both in Django's thread.
 """
 
 from __future__ import annotations
@@ -11,9 +13,9 @@ import hashlib
 import logging
 import pickle
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
@@ -25,6 +27,8 @@ from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.patterns._arguments import SUFFIX_BYTES
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.types import Reading
+
+T = TypeVar("T")
 
 log = logging.getLogger("holdfast.django")
 
@@ -76,15 +80,53 @@ def dumps(value: Any, key: bytes) -> bytes | None:
     return data
 
 
+async def in_django_thread(function: Callable[[], T]) -> T:
+    """Calls a function where Django's own async cache methods run their synchronous forms.
+
+    That is the thread of the current request, which has its database connections and thread-local state.
+    """
+    return await sync_to_async(function, thread_sensitive=True)()
+
+
+def are_scalars(values: Iterable[object]) -> bool:
+    """Whether pickling or formatting these values is certain to run none of the application's code."""
+    return all(type(each) in _SCALARS for each in values)
+
+
 async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, bytes | None]:
-    """As `dumps`. Pickling may run a query, so a task leaves it to the thread in which Django runs them."""
+    """Calls `dumps` for each value, in Django's thread if that may run the application's code."""
 
     def dump() -> dict[bytes, bytes | None]:
         return {key: dumps(value, key) for key, value in values.items()}
 
-    if isinstance(caller, ThreadCaller) or all(type(each) in _SCALARS for each in values.values()):
+    if isinstance(caller, ThreadCaller) or are_scalars(values.values()):
         return dump()
-    return await sync_to_async(dump)()
+    return await in_django_thread(dump)
+
+
+async def unpickled(caller: Caller, data: bytes | None, default: Any = MISSING) -> Any:
+    """Calls `loads`, in Django's thread if that may run the application's code."""
+    if isinstance(caller, ThreadCaller) or not _may_call_code(data):
+        return loads(data, default)
+    return await in_django_thread(lambda: loads(data, default))
+
+
+async def all_unpickled(caller: Caller, stored: Mapping[bytes, bytes | None]) -> dict[bytes, Any]:
+    """Does what `unpickled` does for many values, with at most one switch of threads."""
+
+    def load() -> dict[bytes, Any]:
+        return {key: loads(data) for key, data in stored.items()}
+
+    if isinstance(caller, ThreadCaller) or not any(map(_may_call_code, stored.values())):
+        return load()
+    return await in_django_thread(load)
+
+
+def _may_call_code(data: bytes | None) -> bool:
+    """Protocol 5 names every class and function with STACK_GLOBAL. A false match only costs time."""
+    return data is not None and (
+        pickle.STACK_GLOBAL in data or data.startswith((_COMPRESSED, REFRESHED + _COMPRESSED))
+    )
 
 
 def loads(data: bytes | None, default: Any = MISSING) -> Any:

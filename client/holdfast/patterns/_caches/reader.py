@@ -206,7 +206,7 @@ class Reader:
 
     def _can_refresh(self, loader: Loader) -> bool:
         """If not, a stale value counts as missing. A session among the arguments is its caller's alone."""
-        if not self._settings.refreshes or loader.kind == "none":
+        if not self._settings.refreshes or loader.kind == "none" or loader.is_bound_to_caller:
             return False
         with transactions.view(loader.arguments) as view:
             return not view.is_in_arguments

@@ -95,6 +95,7 @@ class Loader(NamedTuple):
             "none": the cache has no loader, so a missing value is None.
         ttl: of this call; None: that of the cache.
         copied: returns the loader for a refresh, which runs after the call has returned.
+        is_bound_to_caller: the function may depend on the caller's thread, so it never runs as a refresh.
     """
 
     function: Callable[..., Any]
@@ -104,6 +105,7 @@ class Loader(NamedTuple):
     kwargs: Mapping[str, Any] = {}
     ttl: Ttl = None
     copied: Callable[[], Loader] | None = None
+    is_bound_to_caller: bool = False
 
     @property
     def arguments(self) -> tuple[object, ...]:
