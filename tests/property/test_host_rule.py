@@ -213,13 +213,13 @@ def outcome(world: World, troubles: dict[str, str]) -> list[object]:
     world.run()
     created = new_namespace(world.state, world.loads, world.now_ms, Namespace("new"))
     groups = [row.replicas for row in (world.state.placement, *world.state.shards.values())]
-    groups += [part.replicas for part in created.shards]
-    return [sorted(shares(world, replicas).items()) if len(replicas) > 1 else 1 for replicas in groups]
+    groups += [()] if isinstance(created, Refusal) else [part.replicas for part in created.shards]
+    return [sorted(shares(world, replicas).items()) for replicas in groups]
 
 
 @pytest.mark.parametrize("trouble", ["lost", "cordoned", "full"])
 def test_without_another_host_it_acts_as_with_one_node_on_each(trouble):
-    """Replicas wait for the third host, and a new namespace starts with one."""
+    """Replicas wait for the third host, and a new namespace gets a replica there or is refused."""
     for sizes in itertools.product((1, 2, 3), repeat=3):
         for name in "abc":
             troubles = {name: trouble}

@@ -53,7 +53,7 @@ class Node(NamedTuple):
     Attributes:
         incarnation: the random id of its data directory; 0: unknown yet.
         weight: its share of bytes and leaders, relative to other nodes; 0: none.
-        cordoned_until_ms: until then it gets no new replicas, and its replicas are not replaced while it is
+        cordoned_until_ms: until then no replicas move to it, and its replicas are not replaced while it is
             down; 0: not cordoned.
         draining: its replicas are being moved away.
         expected: registered with AddNode, and has not joined yet.
@@ -78,6 +78,11 @@ class Node(NamedTuple):
     def host(self) -> str:
         """The host part of its address."""
         return host_of(self.address)
+
+    @property
+    def keeps_replicas(self) -> bool:
+        """Whether it is meant to hold replicas, even if it is cordoned or down at the moment."""
+        return self.weight > 0 and not self.draining
 
     def is_cordoned(self, now_ms: int) -> bool:
         return self.cordoned_until_ms > now_ms

@@ -11,7 +11,7 @@ from typing import Final
 
 from holdfast._shared.hosts import REPLICAS_MIN, HostRule
 from holdfast._shared.status import problems
-from holdfast._shared.status.overview import Overview
+from holdfast._shared.status.overview import Overview, is_placed
 from holdfast._shared.status.problems import Problem
 from holdfast._shared.text import age_text, count_text
 from holdfast.shardmap import Shard
@@ -154,16 +154,24 @@ def _can_leave(hosts: HostRule, shard: Shard, draining: Collection[int], takers:
     return not shard.namespace and hosts.filled((), takers, REPLICAS_USUAL, holders) is not None
 
 
+def _keeps_replicas(node: pb.Node) -> bool:
+    has_weight = node.weight > 0 or not is_placed(node)
+    return has_weight and not (node.draining or node.expected or node.replaced)
+
+
 def due_replicas(
     spaces: Iterable[Namespace], nodes: Sequence[pb.Node], *, was_recovered: bool
 ) -> DueReplicas:
-    """A cluster may be meant to have few nodes, unless a recovery has left it with them."""
-    hosts, takers = _host_rule(nodes), [node.id for node in nodes if problems.takes_replicas(node)]
+    """A cluster may be meant to have few nodes, unless a recovery has left it with them.
+
+    Nodes that are cordoned or down count, because their absence does not make a single replica any safer.
+    """
+    hosts, keepers = _host_rule(nodes), [node.id for node in nodes if _keeps_replicas(node)]
     due = {
-        space.name: space.replicas if was_recovered else replicas_permitted(hosts, space, 0, takers)
+        space.name: space.replicas if was_recovered else replicas_permitted(hosts, space, 0, keepers)
         for space in spaces
     }
-    due[PLACEMENT_NAMESPACE] = replicas_permitted(hosts, Namespace(PLACEMENT_NAMESPACE), 0, takers)
+    due[PLACEMENT_NAMESPACE] = replicas_permitted(hosts, Namespace(PLACEMENT_NAMESPACE), 0, keepers)
     return DueReplicas(due, was_recovered)
 
 

@@ -9,7 +9,10 @@ that started with one or two nodes gets three replicas, then five, as soon as th
 ends, because each move reduces a host's majority or the pairs of replicas that can fail together, or brings
 their number closer to the wanted one.
 
-Invariant: a choice depends only on ids and statistics, never on the order in which nodes joined or reported.
+Invariants:
+- A choice depends only on ids and statistics, never on the order in which nodes joined or reported.
+- The number of replicas of a new shard depends on the cluster's members, never on their present state. If the
+  nodes cannot provide that number, the namespace is refused.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 from holdfast.units import even_cuts
 
-from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Refusal, ids, some
+from holdfast_node.placement.cluster import REPLICAS_USUAL, Namespace, Node, PlannerRule, Refusal, ids, some
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import creation_problem, shard_count_problem
@@ -33,6 +36,8 @@ from holdfast_node.placement.policies.reported_loads import Loads
 
 PARTNER_SLACK = 1.05
 """A partner is preferred while it holds at most this much of what the emptiest node holds."""
+REASONS_MAX = 5
+"""A refusal names at most this many nodes."""
 
 
 def filled_up(
@@ -45,18 +50,27 @@ def filled_up(
 ) -> tuple[int, ...] | None:
     """`stays` and the best of `takers`, `count` nodes in total; None: there are too few, or too few hosts.
 
-    before: the present nodes of the shard.
+    A node that is cordoned or down is chosen only if no other one fits. before: the shard's present nodes.
     """
     ties = cluster.ties
     fullness = {node.id: held[node.id] / node.weight for node in takers}
+    unavailability = {node: _unavailability(cluster, node) for node in fullness}
 
     def best(chosen: Sequence[int], candidates: Sequence[int]) -> int:
+        lowest = min(unavailability[node] for node in candidates)
+        candidates = [node for node in candidates if unavailability[node] == lowest]
         crowded = {node: ties.crowding([*chosen, node]) for node in candidates}
         least, emptiest = min((crowded[node], fullness[node]) for node in candidates)
         good = (n for n in candidates if crowded[n] == least and fullness[n] <= PARTNER_SLACK * emptiest)
         return min(good, key=lambda node: (-ties.shared(node, chosen), fullness[node], node))
 
     return cluster.hosts.filled(stays, list(fullness), count, before, best)
+
+
+def _unavailability(cluster: ProjectedCluster, node: int) -> tuple[bool, int, bool]:
+    """Ranks nodes: those in service first, then cordoned ones, then absent ones by the time they are down."""
+    load = cluster.loads.node(node)
+    return not load.is_up, load.down_ms or 0, cluster.content.nodes[node].is_cordoned(cluster.now_ms)
 
 
 def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int) -> list[tuple[int, ...]]:
@@ -118,11 +132,13 @@ def replicas_permitted(hosts: HostRule, namespace: Namespace, present: int, node
     return replicas_wanted(namespace, present, hosts.capacity(nodes, namespace.replicas))
 
 
-def shortage_notes(content: Content, loads: Loads, now_ms: int, namespace: Namespace) -> list[str]:
+def shortage_notes(
+    content: Content, loads: Loads, now_ms: int, namespace: Namespace, new_shards: Sequence[Part] = ()
+) -> list[str]:
     """For the operator who sets a number of replicas that the nodes would allow now, but not their hosts."""
     cluster = ProjectedCluster(content, loads, now_ms)
     takers = [node.id for node in cluster.with_disk_space()]
-    rows = content.row(namespace.name)
+    rows = new_shards or content.row(namespace.name)
     present = min((len(row.replicas) for row in rows), default=0)
     nodes = {node for row in rows for node in row.replicas}.union(takers)
     count = replicas_permitted(cluster.hosts, namespace, present, nodes)
@@ -133,6 +149,50 @@ def shortage_notes(content: Content, loads: Loads, now_ms: int, namespace: Names
         f" give one host the majority. The planner adds the others when it can. {HOST_ADVICE}"
     )
     return [warning]
+
+
+def _initial_replicas(cluster: ProjectedCluster, namespace: Namespace) -> int:
+    """Returns how many replicas each shard of a new namespace must have.
+
+    Nodes that are draining or have weight 0 never get one. They still count towards the first three, so that
+    a cluster of three members does not acknowledge writes on one node unless the namespace asks for that.
+    """
+    members = cluster.content.members()
+    staying = [node.id for node in members.values() if node.keeps_replicas]
+    least = min(REPLICAS_USUAL, replicas_permitted(cluster.hosts, namespace, 0, members))
+    return max(least, replicas_permitted(cluster.hosts, namespace, 0, staying))
+
+
+def _initial_takers(cluster: ProjectedCluster, count: int) -> list[Node]:
+    """Returns the nodes to choose from, which include cordoned and absent ones if the others are too few."""
+    loads, in_service = cluster.loads, cluster.with_disk_space()
+    # If necessary, nodes with full memory will do, because an empty replica takes none.
+    roomy = [node for node in in_service if not loads.node(node.id).memory.is_full]
+    for takers in (roomy, in_service):
+        if cluster.hosts.filled((), [node.id for node in takers], count):
+            return takers
+    members = (node for _, node in sorted(cluster.content.members().items()))
+    return [node for node in members if node.keeps_replicas and not loads.node(node.id).disk_full]
+
+
+def _shortage(cluster: ProjectedCluster, count: int) -> Refusal:
+    """Explains which nodes keep a new shard from getting `count` replicas with a running majority."""
+    reasons = []
+    for number, node in sorted(cluster.content.members().items()):
+        load = cluster.loads.node(number)
+        if not node.keeps_replicas:
+            reasons.append(
+                f"Node {number} {node._replace(cordoned_until_ms=0).why_no_replica(cluster.now_ms)}"
+            )
+        elif load.down_ms is None:
+            reasons.append(f"Node {number} has sent no report yet: try again in a moment")
+        elif load.down_ms:
+            reasons.append(f"Node {number} is down: start it")
+        elif load.disk_full:
+            reasons.append(f"Node {number} has a full disk, or one that hangs: repair that")
+    need = f"each new shard needs {count_text(count, 'replica')}, and too few nodes can take one now"
+    other_ways = "You can also add a node" + ", or ask for fewer replicas" * (count > 1)
+    return Refusal(Reason.NO_QUORUM, ". ".join([need, *reasons[:REASONS_MAX], other_ways]), "replicas")
 
 
 def new_namespace(
@@ -148,13 +208,10 @@ def new_namespace(
     shards: None: one for each node that can take replicas now.
     """
     cluster = ProjectedCluster(content, loads, now_ms)
-    takers = cluster.with_disk_space()
-    count = replicas_permitted(cluster.hosts, namespace, 0, [node.id for node in takers])
-    roomy = [node for node in takers if not loads.node(node.id).memory.is_full]
-    if cluster.hosts.filled((), [node.id for node in roomy], count):
-        takers = roomy  # otherwise also the full ones: an empty replica takes no memory yet
+    count = _initial_replicas(cluster, namespace)
+    takers = _initial_takers(cluster, count)
     is_even = shards is None or (namespace.hashed and not cuts and len({node.weight for node in takers}) == 1)
-    shards = len(takers) if shards is None else shards
+    shards = max(1, len(takers)) if shards is None else shards
     # First, because the work below grows with the number.
     if problem := shard_count_problem(content, max(shards, len(cuts) + 1)):
         return problem
@@ -166,28 +223,41 @@ def new_namespace(
             f"{shards} shards need {shards - 1} cuts, not {len(cuts)}: give the keys to cut at",
             "cuts",
         )
-    held, ties = cluster.held(), cluster.ties
     # The shards of a hashed namespace get equal shares of its keys and calls.
-    rounds = shards // len(takers) if is_even and 1 <= count <= len(takers) else 0
+    placed = _initial_nodes(cluster, takers, count, len(cuts) + 1, is_even=is_even)
+    # Without nodes, any member stands in, because a used name or a wrong cut is the more useful answer.
+    replicas = placed or [(min(content.members()),)] * (len(cuts) + 1)
+    ranges = itertools.pairwise((b"", *cuts, b""))
+    parts = tuple(Part(start, end, nodes) for (start, end), nodes in zip(ranges, replicas, strict=True))
+    if problem := creation_problem(content, namespace, parts):
+        return problem
+    return CreateNamespace(namespace, parts) if placed else _shortage(cluster, count)
+
+
+def _initial_nodes(
+    cluster: ProjectedCluster, takers: Sequence[Node], count: int, shards: int, *, is_even: bool
+) -> list[tuple[int, ...]] | None:
+    """Returns the nodes of each new shard, the leader first, or None if one would lack a running majority."""
+    held, ties = cluster.held(), cluster.ties
+    are_in_service = set(takers) <= set(cluster.participants())
+    rounds = shards // len(takers) if is_even and are_in_service and 1 <= count <= len(takers) else 0
     even = _one_for_each(cluster, takers, count) * rounds if rounds else []
-    parts: list[Part] = []
-    for start, end in itertools.pairwise((b"", *cuts, b"")):
-        chosen = even[len(parts)] if len(parts) < len(even) else filled_up(cluster, (), takers, count, held)
-        if chosen is None:
-            members = ids(sorted(content.members()))
-            return Refusal(
-                Reason.NO_QUORUM,
-                f"none of the nodes {members} can take a replica now: start or add nodes",
-                "replicas",
-            )
-        # The first node leads. They take turns, or the node with the most free capacity would lead all
-        # shards.
-        turn = 0 if len(parts) < len(even) else len(parts) % len(chosen)
-        parts.append(Part(start, end, (*chosen[turn:], *chosen[:turn])))
+    placed: list[tuple[int, ...]] = []
+    for number in range(shards):
+        chosen = even[number] if number < len(even) else filled_up(cluster, (), takers, count, held)
+        if not chosen or 2 * sum(map(cluster.is_up, chosen)) <= count:
+            return None
+        # The most available nodes come first. They take turns as leaders, or the node with the most free
+        # capacity would lead all shards.
+        leaders = sum(
+            _unavailability(cluster, node) == _unavailability(cluster, chosen[0]) for node in chosen
+        )
+        turn = 0 if number < len(even) else number % leaders
+        placed.append((*chosen[turn:], *chosen[:turn]))
         ties.add(chosen)
         for node in chosen:
             held[node] += SHARD_BYTES
-    return creation_problem(content, namespace, parts) or CreateNamespace(namespace, tuple(parts))
+    return placed
 
 
 # ---- the spread policy ---------------------------------------------------------------------------------
@@ -324,7 +394,7 @@ def _reduced(
     """
     present = shard.replicas
     members = cluster.content.members().values()
-    nodes = {node.id for node in members if node.weight and not node.draining}.union(present)
+    nodes = {node.id for node in members if node.keeps_replicas}.union(present)
     count = cluster.hosts.capacity(nodes, len(present))
     if not REPLICAS_MIN <= count < len(present) or not all(map(cluster.is_up, present)):
         return None

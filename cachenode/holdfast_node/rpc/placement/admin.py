@@ -359,7 +359,7 @@ class PlacementAdmin:
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
-        notes += shortage_notes(leading.state, leading.loads, leading.now_ms, namespace)
+        notes += shortage_notes(leading.state, leading.loads, leading.now_ms, namespace, command.shards)
         notes += _rights_notes(leading, namespace.name)
         if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
             remedy = f"run `holdfast namespace set {namespace.name} --noevict`"

@@ -64,8 +64,8 @@ _WARNINGS: Final = {
         " leaders."
     ),
     "replicas-pending": (
-        "The planner is adding the missing replicas. Do not stop any node until it has finished. See"
-        " `holdfast plan explain`."
+        "The planner adds the missing replicas on nodes that are up and not cordoned. Do not stop any node"
+        " until it has finished. See `holdfast plan explain`."
     ),
     "host-crowded": (
         "Do not stop that host. The planner moves replicas to other hosts if it can: see"

@@ -185,10 +185,31 @@ def test_a_drain_is_stuck_if_it_would_give_a_host_the_majority():
     assert not list(checks.drain_problems(overview_on("abcac", (1, 2, 3), draining=[3, 5])))
 
 
-def test_no_replica_is_due_that_would_give_a_host_the_majority():
-    nodes = overview_on("abcab", (), down=[3]).nodes
+@pytest.mark.parametrize(
+    ("third", "due"),
+    [
+        ({"state": "STATE_DOWN"}, 3),
+        ({"cordoned_until_ms": 2**62}, 3),
+        ({"draining": True}, 1),
+        ({"expected": True}, 1),
+        ({"incarnation": 7, "weight": 0}, 1),
+    ],
+)
+def test_replicas_are_due_on_nodes_that_are_only_cordoned_or_down(third, due):
+    nodes = [pb.Node(id=1, state="STATE_UP"), pb.Node(id=2, state="STATE_UP"), pb.Node(id=3, **third)]
 
-    assert checks.due_replicas([Namespace("shop")], nodes, was_recovered=False).counts == {"shop": 1, "": 1}
+    assert checks.due_replicas([Namespace("shop")], nodes, was_recovered=False).counts == {
+        "shop": due,
+        "": due,
+    }
+
+
+def test_no_replica_is_due_that_would_give_a_host_the_majority():
+    nodes = overview_on("abcaaa", ()).nodes
+
+    assert (
+        checks.due_replicas([Namespace("shop", replicas=5)], nodes, was_recovered=False).counts["shop"] == 3
+    )
 
 
 @pytest.mark.parametrize(

@@ -102,6 +102,75 @@ def test_a_new_namespace_avoids_unavailable_nodes():
     assert set(command.shards[0].replicas) == {3, 4, 5}
 
 
+ABSENCES = {
+    "cordoned": c.SetNode(1, cordoned_until_ms=2**60),
+    "down": NodeLoad(down_ms=3000),
+    "lost": NodeLoad(down_ms=10**7),
+    "unreported": NodeLoad(down_ms=None),
+}
+OBSTACLES = {
+    "is being drained": c.SetNode(1, draining=True),
+    "has weight 0": c.SetNode(1, weight=0),
+    "has a full disk": NodeLoad(disk_full=True),
+}
+
+
+def troubled(size, *troubles):
+    """A cluster whose first nodes have these troubles."""
+    world = cluster(size)
+    for number, trouble in enumerate(troubles, 1):
+        if isinstance(trouble, NodeLoad):
+            world.nodes[number] = trouble
+        else:
+            world.state.apply(trouble._replace(node=number))
+    return world
+
+
+def created(world, shards=4, **settings):
+    namespace = Namespace(**{"name": "new", "hashed": True, **settings})
+    return new_namespace(world.state, world.loads, world.now_ms, namespace, shards)
+
+
+@pytest.mark.parametrize("absence", ABSENCES)
+@pytest.mark.parametrize("shards", [1, 6, None])
+@pytest.mark.parametrize("size", [3, 5])
+def test_an_absent_node_gets_a_replica_that_no_other_can_take_but_does_not_lead(absence, shards, size):
+    for part in created(troubled(size, ABSENCES[absence]), shards, replicas=size).shards:
+        assert len(part.replicas) == size
+        assert part.replicas[0] != 1
+
+
+def test_absent_nodes_are_used_only_as_far_as_necessary():
+    world = troubled(5, ABSENCES["lost"], ABSENCES["down"], ABSENCES["cordoned"])
+    assert {frozenset(part.replicas) for part in created(world).shards} == {frozenset({3, 4, 5})}
+
+    world = troubled(4, ABSENCES["lost"], ABSENCES["down"])
+    assert {frozenset(part.replicas) for part in created(world).shards} == {frozenset({2, 3, 4})}
+
+
+@pytest.mark.parametrize("obstacle", OBSTACLES)
+def test_a_creation_that_needs_a_node_which_takes_no_replicas_is_refused(obstacle):
+    world = troubled(3, OBSTACLES[obstacle])
+
+    assert "needs 3 replicas" in refusal(created(world)).message
+    assert f"Node 1 {obstacle}" in refusal(created(world)).message
+    assert refusal(created(world, name="default")).field == "namespace.name"
+    assert {len(part.replicas) for part in created(world, replicas=1).shards} == {1}
+
+
+def test_a_creation_without_a_running_majority_is_refused():
+    message = refusal(created(troubled(3, ABSENCES["down"], ABSENCES["unreported"]))).message
+
+    assert "Node 1 is down" in message
+    assert "Node 2 has sent no report yet" in message
+
+
+def test_a_draining_node_counts_only_towards_three_replicas():
+    world = troubled(5, OBSTACLES["is being drained"])
+
+    assert {len(part.replicas) for part in created(world, replicas=5).shards} == {3}
+
+
 # ---- the spread policy ---------------------------------------------------------------------------------
 
 

@@ -101,13 +101,14 @@ def test_few_hosts_or_few_replicas_use_any_node(hosts, shard, down):
     assert world.state.groups_on(2) == []
 
 
-def test_a_new_namespace_has_one_replica_until_the_third_host_is_back():
+def test_a_new_namespace_has_a_replica_on_the_host_that_is_down():
     world, space = without_host_c(), Namespace("new")
-    created = new_namespace(world.state, world.loads, world.now_ms, space)
-    assert [len(part.replicas) for part in created.shards] == [1]
-    (note,) = shortage_notes(world.state, world.loads, world.now_ms, space)
-    assert "only 1 of 3 replicas" in note
+    (part,) = new_namespace(world.state, world.loads, world.now_ms, space).shards
+    assert hosts_of(world, part.replicas) == "abc"
+    assert shortage_notes(world.state, world.loads, world.now_ms, space, [part]) == []
 
+
+def test_a_shard_keeps_one_replica_until_the_third_host_is_back():
     world = without_host_c((1,))
     assert layout(world) == ["a"]
     assert "shard 2: 1 replica, because 3 would give one host the majority" in idle(world, "balance")
