@@ -342,6 +342,37 @@ def test_a_rollout_is_steered_only_as_the_user_has_seen_it(page, node):
     assert sent == []
 
 
+def test_a_change_gets_a_minute_and_stays_in_doubt_after_a_later_refusal(page, node):
+    node.update("doubt", reported={"level": 0})
+    node.run("rollout start doubt level=1 --device doubt -n fleet")
+    page.goto(node.url("rollouts?namespace=fleet&name=doubt"))
+    press(page, "Pause")
+    press(page, "Unlock for 5 minutes")
+    dialog, timeouts = page.get_by_role("dialog"), []
+    codes = iter([(503, "unavailable"), (403, "permission_denied")])
+
+    def answer_as_a_proxy(route):
+        timeouts.append(route.request.headers["connect-timeout-ms"])
+        status, code = next(codes)
+        route.fulfill(status=status, json={"code": code, "message": f"the proxy says {status}"})
+
+    page.route("**/*.Rollouts/Change", answer_as_a_proxy)
+    for status in (503, 403):
+        dialog.get_by_role("button", name="Pause").click()
+        expect(dialog).to_contain_text(re.compile(f"may or may not.*proxy says {status}", re.DOTALL))
+    assert timeouts == ["60000", "60000"]
+
+
+def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
+    node.put(b"resent", b"1")
+    page.goto(node.url("keys?namespace=cache&key=resent"))
+    unlock(page)
+    press(page, "Delete")
+    page.route("**/*.Cache/Txn", lambda route: route.fetch() and route.fulfill(response=route.fetch()))
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+
+
 def test_a_standing_rollout_counts_the_devices_that_have_joined(page, node):
     """Also while it is paused, and in the list."""
     node.update("group-1", reported={"level": 1})

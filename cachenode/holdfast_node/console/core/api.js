@@ -2,10 +2,14 @@
 // Messages follow protobuf's JSON mapping: camelCase names, 64-bit numbers as strings, bytes as base64.
 import { isUnlocked, refusal, token } from "./session.js";
 
-const TIMEOUT_MS = 5000;
+// A read that times out is repeated by the next poll. A change is sent once, so it gets far more time.
+const READ_TIMEOUT_MS = 5000;
+const CHANGE_TIMEOUT_MS = 60_000;
 // The node gets this long after the deadline to say why it has no answer.
 const GRACE_MS = 1500;
 const PASSING = new Set(["unreachable", "unavailable", "deadline_exceeded", "resource_exhausted"]);
+// Without an outcome from the node, these codes do not say whether the call has run. A proxy may send them, too.
+const UNDECIDED = new Set(["unreachable", "unavailable", "deadline_exceeded", "canceled", "unknown", "internal"]);
 
 /**
  * A failed call. `code` is that of Connect, such as "not_found", or "unreachable" if the node has not answered.
@@ -28,7 +32,7 @@ export class ApiError extends Error {
   /** Whether a change may have taken effect in spite of the error. */
   get isOutcomeUnknown() {
     if (this.detail.outcome) return this.detail.outcome === "OUTCOME_UNKNOWN";
-    return ["unreachable", "deadline_exceeded", "unknown", "internal"].includes(this.code);
+    return UNDECIDED.has(this.code);
   }
 }
 
@@ -47,7 +51,7 @@ async function errorOf(response) {
   return new ApiError("unknown", `${location.host} answered with HTTP status ${response.status}${why}`);
 }
 
-async function post(method, body, { signal, timeoutMs = TIMEOUT_MS, secret }) {
+async function post(method, body, { signal, timeoutMs = READ_TIMEOUT_MS, secret, idempotencyKey }) {
   const ending = new AbortController();
   const end = () => ending.abort();
   const timer = setTimeout(end, timeoutMs + GRACE_MS);
@@ -57,6 +61,7 @@ async function post(method, body, { signal, timeoutMs = TIMEOUT_MS, secret }) {
     "Connect-Protocol-Version": "1",
     "Connect-Timeout-Ms": String(timeoutMs),
     ...(secret && { Authorization: `Bearer ${secret}` }),
+    ...(idempotencyKey && { "Idempotency-Key": idempotencyKey }),
   };
   try {
     signal?.throwIfAborted();
@@ -89,8 +94,14 @@ export async function call(method, request = {}, options = {}) {
   }
 }
 
-/** Calls a method that changes something. It is refused while the console is read-only, and never retried. */
+/** A new request id or idempotency key. */
+export const randomId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/**
+ * Calls a method that changes something. It is refused while the console is read-only, and never retried. A browser may
+ * resend a request whose connection broke, so writes to the cache need the option `idempotencyKey`.
+ */
 export async function change(method, request, options) {
   if (!isUnlocked()) throw new ApiError("locked", "The console is read-only. Unlock it and try again.");
-  return await call(method, request, options);
+  return await call(method, request, { timeoutMs: CHANGE_TIMEOUT_MS, ...options });
 }

@@ -35,8 +35,8 @@ export function Dialog({ title, busy = false, onClose, children }) {
   </dialog>`;
 }
 
-function ChangeFailure({ error }) {
-  const title = error.isOutcomeUnknown ? "The change may or may not have been made" : "Nothing was changed";
+function ChangeFailure({ error, isInDoubt }) {
+  const title = isInDoubt ? "The change may or may not have been made" : "Nothing was changed";
   return html`<${Notice} tone="bad" title=${title}><${Sentence} value=${error.message} /><//>`;
 }
 
@@ -47,13 +47,16 @@ function ChangeFailure({ error }) {
 export function Confirm({ title, action, kind = "primary", disabled, onConfirm, onClose, children }) {
   const session = useSession();
   const { run, isBusy, error } = useAction(onConfirm);
+  // A refusal says nothing about an earlier attempt whose answer was lost, and may even be caused by it.
+  const isInDoubt = useRef(false);
+  if (error?.isOutcomeUnknown) isInDoubt.current = true;
   const submit = async () => !disabled && (await run()) && onClose();
   // A double click on the dialog before this one is no confirmation.
   const ignoreRepeat = (event) => event.detail > 1 && event.preventDefault();
   return html`<${Dialog} title=${title} busy=${isBusy} onClose=${onClose}>
     <${Form} onSubmit=${submit}>
       ${children}
-      ${error && html`<${ChangeFailure} error=${error} />`}
+      ${error && html`<${ChangeFailure} error=${error} isInDoubt=${isInDoubt.current} />`}
       <div class="dialog-buttons">
         ${!session.isUnlocked && html`<${Button} icon="unlock" onClick=${unlock}>Unlock again<//>`}
         <${Button} disabled=${isBusy} onClick=${onClose}>Cancel<//>

@@ -10,9 +10,9 @@ import {
   Field,
   html,
   Notice,
+  randomId,
   Text,
   textOf,
-  useRef,
   useSession,
   useState,
   useStatus,
@@ -48,18 +48,13 @@ function ttlOf(text) {
 function ConfirmChange({ namespace, name, stored, operation, onChanged, children, ...rest }) {
   const { item, content } = stored;
   const [seen, setSeen] = useState(content);
-  const isUnsettled = useRef(false);
   const confirm = async () => {
     const key = base64Of(name);
     // biome-ignore lint/suspicious/noThenProperty: the name of a field
     const txn = { compares: [{ key, revision: seen.revision }], then: [{ key, ...operation }] };
     try {
-      const { result } = await change("Cache/Txn", { namespace, txn });
+      const { result } = await change("Cache/Txn", { namespace, txn }, { idempotencyKey: randomId() });
       if (!result?.succeeded) throw new ApiError("aborted", "The key no longer has the revision that is shown here.");
-    } catch (error) {
-      isUnsettled.current ||= error.isOutcomeUnknown;
-      // A refusal says nothing about an earlier attempt whose answer was lost, and may even be caused by it.
-      throw isUnsettled.current ? new ApiError(error.code, error.message, { outcome: "OUTCOME_UNKNOWN" }) : error;
     } finally {
       onChanged();
     }

@@ -1,5 +1,18 @@
 // The dialog that changes, adds or unsets one setting. It writes only if `desired` is still what the user has seen.
-import { ApiError, Choice, Confirm, change, Field, html, Message, Notice, Text, useRef, useState } from "../../kit.js";
+import {
+  ApiError,
+  Choice,
+  Confirm,
+  change,
+  Field,
+  html,
+  Message,
+  Notice,
+  randomId,
+  Text,
+  useRef,
+  useState,
+} from "../../kit.js";
 import { Path } from "./cells.js";
 import { fieldsOf, patchOf, pointerOf } from "./json.js";
 import { Preview } from "./preview.js";
@@ -14,8 +27,6 @@ const TYPES = [
 ];
 const UNSET = { value: "unset", label: "Not set" };
 const BOOLEANS = ["true", "false"].map((value) => ({ value, label: value }));
-
-const randomId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
 /** A revision of 0 also fits a device that does not exist, and the update would create it again. */
 async function checkExists({ namespace, device }) {
