@@ -43,6 +43,8 @@ from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0
+"""How long a step waits for all nodes. For nodes that are up, it waits until the caller's deadline."""
+POLL_S = 0.05
 ENTRY_BYTES = 256 << 10
 ROW_BYTES_MAX = 256 << 10
 """Twice the largest role. A larger row of a backup is not parsed."""
@@ -88,7 +90,7 @@ class CatalogCalls:
         context: NodeContext,
         core: NodeCore,
         writer: AccessWriter,
-        count: Callable[[int, Shard], Awaitable[int]],
+        count: Callable[[int, Shard, Call], Awaitable[int]],
     ) -> None:
         """count: gives the number of keys in a closed shard, for the restore with this id."""
         self._count = count
@@ -150,7 +152,8 @@ class CatalogCalls:
 
     async def _store_everywhere(self, leading: Leading, restore: pb.Restore) -> None:
         version = await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
-        if behind := await self._writer.sync.spread(version, ALL_NODES_S):
+        within_s = max(ALL_NODES_S, leading.call.deadline - self._context.now())
+        if behind := await self._writer.sync.spread(version, within_s):
             raise error(Reason.BUSY, f"nodes {ids(behind)} have not stored that a restore is under way")
 
     async def _begin(self, leading: Leading, request: pb.BeginRestoreRequest) -> pb.BeginRestoreResponse:
@@ -211,8 +214,10 @@ class CatalogCalls:
         if name in restore.staged:
             return
         for shard in leading.controller.map().shards:
+            if shard.namespace != name:
+                continue
             # Running workers have keys in the namespace of jobs. There the count itself refuses a job.
-            if shard.namespace == name and await self._count(restore.id, shard) and name != JOBS_NAMESPACE:
+            if await self._count(restore.id, shard, leading.call) and name != JOBS_NAMESPACE:
                 raise not_empty(name)
 
     async def _end(self, leading: Leading, request: pb.EndRestoreRequest) -> pb.EndRestoreResponse:
@@ -253,10 +258,14 @@ class CatalogCalls:
             ]
             if not behind:
                 return
-            if self._context.now() > deadline:
+            loads = leading.controller.loads()
+            are_up = all(loads.node(node).is_up for node in behind)
+            if self._context.now() > (
+                max(deadline, leading.call.deadline - 2 * POLL_S) if are_up else deadline
+            ):
                 names = ", ".join(restore.staged)
                 raise error(Reason.BUSY, f"nodes {ids(behind)} do not know the new shards of {names} yet")
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(POLL_S)
 
     async def _restore_settings(
         self, leading: Leading, request: pb.EndRestoreRequest, restore: pb.Restore

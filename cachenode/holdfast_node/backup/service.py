@@ -38,6 +38,7 @@ STALLED_S = 120.0
 """Timeout for a stalled reader, whose image keeps old values in memory."""
 PROPOSAL_S = 10.0
 COUNT_S = 3.0
+"""How long a write of records and a count of keys may take, unless the caller's deadline is later."""
 
 
 class BackupService:
@@ -122,32 +123,32 @@ class BackupService:
         self._times.record(self._context.wall_ms() // 1000, is_partial=request.partial)
         return pb.RecordBackupResponse()
 
-    async def _count(self, restore_id: int, entry: MapEntry) -> int:
+    async def _count(self, restore_id: int, entry: MapEntry, call: Call) -> int:
         """Sends an entry without keys through the shard's log, so that no earlier write is missed."""
         request = pb.WriteRecordsRequest(id=restore_id, group=entry.group)
 
         async def send(address: str, left_s: float) -> Any:
             if address == self._context.address_of(self._context.node):
-                return await self._write_records(request)
+                return await self._write_records(request, call)
             return await self._forwarder.ask(address, request, left_s)
 
+        addresses = [each.address for each in entry.replicas]
+        timeout_s = max(COUNT_S, call.deadline - self._context.now())
         try:
-            return int(
-                (await call_any([each.address for each in entry.replicas], send, Policy(), COUNT_S)).keys
-            )
+            return int((await call_any(addresses, send, Policy(), timeout_s)).keys)
         except HoldfastError as problem:  # its NOT_LEADER would pass for that of the placement group
             if problem.reason is Reason.CONDITION_FAILED:
                 raise
             message = f"cannot tell whether namespace {entry.namespace} is empty: {problem.message}"
             raise error(Reason.BUSY, message) from None
 
-    async def _write_records(self, request: pb.WriteRecordsRequest, _: Call | None = None) -> Any:
+    async def _write_records(self, request: pb.WriteRecordsRequest, call: Call) -> Any:
         shard = self._shard(request.group)
         keys = RestoredKeys(
             list(request.records.places), list(request.records.records), request.stamp_ms, request.revision
         )
         self._check_write(shard, request, keys)
-        deadline = self._context.now() + PROPOSAL_S
+        deadline = max(self._context.now() + PROPOSAL_S, call.deadline)
         outcome = await result_of(partial(shard.propose, partial(encode_restored, keys=keys), deadline))
         if isinstance(outcome, RaftError):
             raise from_raft(outcome, shard.entry)

@@ -39,8 +39,6 @@ from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.guards import Guards
 from holdfast_node.shard.shard import Shard
 
-WAIT_S_MAX: Final = 3.0
-"""For the shard of the jobs: longer than an election, and never more than half of the call's time."""
 JOBS_AT_ONCE: Final = TXN_OPERATIONS_MAX // len(PARTS)
 
 log = logging.getLogger(__name__)
@@ -185,7 +183,7 @@ class JobGuards:
         if JOBS_NAMESPACE not in self._core.namespaces:
             return []
         now = self._context.now()
-        brief = Call(call.caller, now, min(WAIT_S_MAX, (call.deadline - now) / 2))
+        brief = Call(call.caller, now, (call.deadline - now) / 2)  # the guarded call needs the other half
         prefixes = PARTS if namespace == JOBS_NAMESPACE else [f"{part}{namespace}/" for part in PARTS]
         return (
             await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes, with_remains=with_remains)

@@ -84,13 +84,13 @@ class PlacementReplica:
         """Calls done(index) once a majority confirms this leader after the call, else done(RaftError)."""
         self.group.barrier(self._clock.monotonic() + within_s, done)
 
-    def propose(self, command: Command, done: Done) -> None:
-        """Proposes a command; see Done."""
+    def propose(self, command: Command, done: Done, deadline: float = 0.0) -> None:
+        """Proposes a command; see Done. Waits for PROPOSAL_WITHIN, or until a later deadline."""
 
         def outcome(what: Applied | RaftError) -> None:
             done(what if isinstance(what, RaftError) else what.result)
 
-        deadline = self._clock.monotonic() + PROPOSAL_WITHIN
+        deadline = max(deadline, self._clock.monotonic() + PROPOSAL_WITHIN)
         self.group.propose(commands.encode(command), None, deadline, outcome)
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:

@@ -43,7 +43,7 @@ from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
 CONFIRM_TIMEOUT_S = 1.0
-"""For a new node to answer at its address. The node that has forwarded its join waits twice as long."""
+"""For a new node to answer at its address."""
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
 PLANS_DEFAULT = 100
 PLANS_MAX = 1000

@@ -5,7 +5,8 @@ once. While the placement group moves to other nodes, a member of the old group 
 
 If the group refuses a command because its leader changes, the call starts again at the next leader. So a call
 with several steps must be able to resume. If a command was proposed but its result was not seen, its outcome
-is unknown: read the present state before retrying.
+is unknown: read the present state before retrying. A change is forwarded once, and awaited until the caller's
+deadline. A read goes to another node earlier only if the first one stops answering health checks.
 
 Invariants: this module decides nothing. admin_plans.py and the policies propose plans, and the placement
 group accepts or refuses them. Before a node answers, even with a refusal, a majority has confirmed it as
@@ -45,17 +46,16 @@ from holdfast_node.rpc.callbacks import result_of
 from holdfast_node.rpc.placement import convert as placement_convert
 
 TIMEOUT_S = 10.0
+"""How long a forwarded call may take if its caller has set no deadline."""
 CONFIRMED_WITHIN_S = 1.0
 _READS = ("Get", "List", "Explain", "Status")
 """How the names of methods begin that change nothing."""
-_LONG = frozenset(("Follow", "Status", "Promote", "SetSuccessor", "CreateNamespace", "SetNamespace"))
-"""They wait for all shards of a namespace, so they get the caller's time."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
 """They store names, labels or prefixes that other users can list."""
 ELECTION_S = 2.0
 """How long a call waits for the placement group to elect a leader."""
-ATTEMPT_TIMEOUT_S = 2.0
-"""Timeout of each attempt of a call that may be retried on another node."""
+CHECK_EVERY_S = 1.5
+"""While a call that may be retried on another node has no answer, its node's health is checked this often."""
 
 
 class Leading(NamedTuple):
@@ -120,16 +120,15 @@ class LeaderCalls:
         headers = self._forwarder.forwarding(call.caller.forwarded())
         own = self._context.address_of(self._core.node)
 
-        async def send(address: str, _: float) -> Any:
+        async def send(address: str, left_s: float) -> Any:
             if address == own:
                 return await self._act(act, message, call)
             # Silent nodes share one timeout, or a round would outlast the caller.
             if not await self._forwarder.lives(address, HEALTH_TIMEOUT_S / max(1, len(self._unconnected()))):
                 raise error(Reason.STOPPED, f"the node at {address} does not answer")
-            timeout_s = ATTEMPT_TIMEOUT_S if may_repeat else TIMEOUT_S
-            if name in _LONG:
-                timeout_s = call.deadline - self._context.now()
-            return await self._forwarder.ask(address, message, timeout_s, metadata=headers, is_write=is_write)
+            timeout_s = left_s if call.timeout_s else max(left_s, TIMEOUT_S)
+            answer = self._forwarder.ask(address, message, timeout_s, metadata=headers, is_write=is_write)
+            return await (self._while_alive(address, answer, is_write=is_write) if may_repeat else answer)
 
         # Ends well before the caller's deadline, so that the caller receives the reason.
         patience_ms = 1000 * waits * min(ELECTION_S, (call.timeout_s or math.inf) / 2)
@@ -148,6 +147,19 @@ class LeaderCalls:
             if failure.reason is Reason.NOT_LEADER or (is_silence and not self._reaches_majority()):
                 raise error(Reason.NO_QUORUM, self.why_no_leader(), outcome=failure.outcome) from None
             raise
+
+    async def _while_alive(self, address: str, answer: Awaitable[Any], *, is_write: bool) -> Any:
+        """Waits for a node's answer, unless the node stops answering health checks. Raises HoldfastError."""
+        task = asyncio.ensure_future(answer)
+        try:
+            while not task.done():
+                await asyncio.wait([task], timeout=CHECK_EVERY_S)
+                if not (task.done() or await self._forwarder.lives(address) or task.done()):
+                    outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
+                    raise error(Reason.STOPPED, f"the node at {address} does not answer", outcome=outcome)
+            return task.result()
+        finally:
+            task.cancel()
 
     async def if_led(self, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
         """As `at_leader`, for a read that this node can also answer by itself. None: it has to.
@@ -264,7 +276,8 @@ class LeaderCalls:
         if dry_run:
             result: Any = leading.state.preview(command)
         else:
-            result = await result_of(partial(leading.controller.replica.propose, command))
+            propose = partial(leading.controller.replica.propose, command, deadline=leading.call.deadline)
+            result = await result_of(propose)
         if isinstance(result, NotLeader | Busy | Superseded | Stopped):
             raise self.not_leading()
         if isinstance(result, RaftError):

@@ -7,7 +7,6 @@ all replicas asks every node. admin.py contains the methods that the placement l
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol
@@ -39,6 +38,7 @@ from holdfast_node.shard.shard import Shard, ShardFigures
 HOT_KEYS_MAX = 1000
 STATUS_HOT_KEYS_MAX = 20  # of each namespace
 TRANSFER_MS_DEFAULT = 5000
+TRANSFER_ANSWER_S = 1.0
 
 _ROLES = {
     Role.FOLLOWER: pb.ReplicaStatus.ROLE_FOLLOWER,
@@ -251,7 +251,8 @@ class PlacementService:
             leader = problem.leader or self._leader_in(problem.shards)
             if not leader or call.is_forwarded:
                 raise
-        timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
+        # The leader ends the transfer after `timeout_ms`, and its answer says how that went.
+        timeout_s = call.timeout_s or (request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000 + TRANSFER_ANSWER_S
         return await self._forwarder.forward(
             leader, request, timeout_s, caller=call.caller.forwarded(), is_write=True
         )

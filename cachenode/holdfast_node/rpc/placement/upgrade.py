@@ -30,7 +30,7 @@ from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
 STORE_S = 4.0
-"""How long the nodes may take to store the level."""
+"""How long the nodes may take to store the level, unless the caller's deadline is later."""
 GROUPS_S = 2.0
 """How long the answer waits for the shards to apply the level."""
 POLL_S = 0.1
@@ -135,7 +135,7 @@ class UpgradeCalls:
 
     async def _store_everywhere(self, leading: Leading, level: int, members: Sequence[int]) -> None:
         """Orders the nodes to store the level until all report it. Raises HoldfastError."""
-        deadline = self._context.now() + STORE_S
+        deadline = max(self._context.now() + STORE_S, leading.call.deadline - 2 * POLL_S)
         while True:
             last = leading.controller.last_reports
             missing = [node for node in members if node not in last or last[node].report.stored_level < level]

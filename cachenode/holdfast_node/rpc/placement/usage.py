@@ -26,6 +26,7 @@ from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 FIGURES_S: Final = 1.2
 """How long another node may take. The command line waits 2 s for all of them."""
 SAMPLE_S: Final = 10.0
+"""How long another node may take for its sample if the caller has set no deadline."""
 SAMPLE_BYTES_A_SECOND: Final = 4 * MIB
 """What a node copies of the sample of one namespace, after a burst of one second."""
 
@@ -86,7 +87,8 @@ class UsageCalls:
     async def _sample_of(self, node: int, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if not (address := self._context.address_of(node)):
             raise messages.invalid("node", f"{node} has no known address")
-        return await self._forwarder.forward(address, request, SAMPLE_S, caller=call.caller.forwarded())
+        timeout_s = call.timeout_s or SAMPLE_S
+        return await self._forwarder.forward(address, request, timeout_s, caller=call.caller.forwarded())
 
     def _traffic_of(self, name: str) -> NamespaceTraffic:
         if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:

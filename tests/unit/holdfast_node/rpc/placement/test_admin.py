@@ -472,7 +472,9 @@ def test_an_unreachable_placement_group_is_reported() -> None:
 def proposing(result: Refusal | RaftError) -> Any:
     """A confirmed leader whose proposals have this result."""
     replica = SimpleNamespace(
-        state=SimpleNamespace(level=0), propose=lambda _, done: done(result), barrier=lambda _, done: done(7)
+        state=SimpleNamespace(level=0),
+        propose=lambda _, done, **__: done(result),
+        barrier=lambda _, done: done(7),
     )
     return SimpleNamespace(leads=True, replica=replica, loads=lambda: None)
 
