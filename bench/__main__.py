@@ -3,7 +3,7 @@
     python -m bench                           all rows, the mission's load first; writes .cache/bench
     python -m bench --rows mission,put-256    some rows. `mission`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
-    python -m bench --before 0.4.0            compares with a version or commit instead of the peers
+    python -m bench --before 0.5.0            compares with a version or commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
 shards are paused. This program also builds etcd, and starts it and Redis. Each round starts

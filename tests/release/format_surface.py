@@ -10,13 +10,7 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {
-    "messages holdfast_raft.v1.Message read_round": 6,
-    "messages holdfast_raft.v1.Message read_round_reply": 6,
-    "messages holdfast.v1.DeviceRecord.Trial": 6,
-    "messages holdfast.v1.DeviceRecord.Mark trial": 6,
-    "messages holdfast.v1.DeviceRecord.Connection was_brief": 6,
-}
+ADDED: Final[dict[str, int]] = {}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".

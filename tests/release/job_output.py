@@ -58,6 +58,7 @@ RUNNING: Final = (
     Step("rollout status -n meters"),
     Step("rollout status dim -n meters"),
     Step("rollout status dim --devices pending -n meters"),
+    Step("rollout status dim --devices unknown -n meters"),
     Step("mirror status shop --max-lag 1m"),
     Step("put a 1 -n shop"),
     Step("write-behind refused users"),

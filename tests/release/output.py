@@ -23,6 +23,7 @@ from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually
 from tests.release import http_output, job_output, protocol_surface
 from tests.release.steps import TIMEOUT_S, Described, Step, invoke, pages, run, run_all, shape
+from tests.release.stored_cluster import cut_log
 from tests.unit.holdfast_cli.console import Console
 
 TXN: Final = json.dumps(
@@ -99,6 +100,11 @@ CLUSTER: Final = (
     Step("node uncordon 2 --dry-run"),
     Step("node drain 2 --dry-run"),
     Step("node remove 2 --dry-run"),
+    Step("node show 127.0.0.1"),
+    Step("node cordon 127.0.0.1 --force --dry-run"),
+    Step("node uncordon 127.0.0.1 --dry-run"),
+    Step("node drain 127.0.0.1 --dry-run"),
+    Step("node remove 127.0.0.1 --dry-run"),
     Step("namespace list"),
     Step("namespace show default"),
     Step("namespace set default --budget 1GiB --dry-run"),
@@ -112,6 +118,7 @@ CLUSTER: Final = (
     Step("plan show 1"),
     Step("plan cancel 1"),
     Step("cluster events --kind node-started"),
+    Step("cluster events --kind node-started --node 127.0.0.1"),
     Step("cluster init"),
     Step("namespace set default --leases --dry-run"),
     Step("plan explain"),
@@ -142,6 +149,8 @@ STOPPED: Final = (
     Step("wal dump {data} --group 3"),
     Step("node reset --data {data} --dry-run"),
 )
+# These run on the same directory, after its WAL has been damaged.
+DAMAGED: Final = (Step("node reset --data {data} --salvage --dry-run"),)
 # These run on one node with TLS and rights.
 SECURED: Final = (
     Step("role create reader"),
@@ -242,6 +251,8 @@ LOCAL: Final = (
     Step("context rename one two"),
     Step("context remove two"),
     Step("cluster prepare prod 127.0.0.1 127.0.0.2 127.0.0.3=west --dir {folder}/prod"),
+    Step("cluster prepare prod 127.0.0.4 127.0.0.5 127.0.0.6 --dir {folder}/prod"),
+    Step("cluster prepare prod 127.0.0.4 127.0.0.5 127.0.0.6 --replace --dir {folder}/prod"),
 )
 
 
@@ -262,6 +273,8 @@ def describe() -> Described:
             found |= http_output.describe(said["nodes"][0]["address"])
         data = {"data": f"{folder}/node-1/data"}
         found |= run_all(STOPPED, "", data)
+        cut_log(Path(data["data"]))
+        found |= run_all(DAMAGED, "", data)
     found["holdfast put, outcome unknown"] = {"exit": _exit_code_of_unknown()}
     return found | _secured() | job_output.describe()
 

@@ -3,7 +3,7 @@
 It writes three files into stored/, and never overwrites them:
 
     VERSION.tar.xz          three data directories after kill -9 of all nodes, that of the mirrors' source,
-                            and the database of write-behind
+                            the database of write-behind, and those of stored_directories.py
     VERSION.backup.tar.xz   a backup from just before
     VERSION.json            the data that the release itself reads from the directories, and after a restore
 
@@ -29,7 +29,14 @@ from holdfast_cli.tools.dev.mosquitto import Mosquitto
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import all_connected, command
-from tests.release import released, stored_features, stored_level_5, stored_services
+from tests.release import (
+    released,
+    stored_directories,
+    stored_features,
+    stored_level_5,
+    stored_level_6,
+    stored_services,
+)
 from tests.release.record import as_text
 from tests.release.stored_cluster import (
     NAMESPACES,
@@ -159,6 +166,7 @@ def make(release: str) -> None:
     """Runs the nodes that Python imports."""
     with tempfile.TemporaryDirectory() as folder:
         home, backups = Path(folder), Path(folder, "backups")
+        stored_directories.write(home)
         with (
             secured(home, kind=UnusedPorts) as cluster,
             closing(other_cluster(home / "source", kind=UnusedSourcePorts)) as source,
@@ -172,7 +180,8 @@ def make(release: str) -> None:
             cluster.close()  # kill -9 of all
             source.close()
             data = [f"node-{node}/data" for node in cluster.nodes]
-            _pack(release, home, [*data, "source/node-1/data", stored_features.DATABASE])
+            data += ["source/node-1/data", *stored_directories.FOLDERS]
+            _pack(release, home, [*data, stored_features.DATABASE])
             _pack(f"{release}.backup", backups, [path.name for path in backups.iterdir()])
             cluster.start()
             source.start()
@@ -188,11 +197,15 @@ def make(release: str) -> None:
                 "features": stored_features.find(cluster, saved["tokens of devices"]),
                 "mirrors": stored_features.find_mirrors(cluster, source),
                 "level 5": stored_level_5.find(cluster, saved["tokens of consumers"]),
+                "level 6": stored_level_6.find(cluster),
                 "backup": {name: value for name, value in backup.items() if folder not in str(value)},
             }
         with restored(backups, home / "restored") as cluster:
             record["restored"] = stored_features.find(cluster, saved["tokens of devices"])
             record["restored level 5"] = stored_level_5.find(cluster, saved["tokens of consumers"])
+            record["restored level 6"] = stored_level_6.find(cluster)
+        record["spread"] = stored_directories.find_spread(home)
+        record["salvaged"] = stored_directories.find_salvaged(home)
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
         file.write(as_text(record) + "\n")
 
@@ -205,6 +218,7 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     answers: Found = {}
 
     def write_services(when: str) -> None:
+        stored_level_6.write(cluster, source, when)
         consumers[when] = stored_level_5.write(cluster, source, when)
         tokens.update(stored_features.write(cluster, source, broker, when))
         services["secrets"] |= stored_services.add_users(cluster, when)
@@ -226,6 +240,7 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     stored_services.prepare(cluster)
     stored_features.prepare(cluster, source)
     stored_level_5.prepare(cluster, source)
+    stored_level_6.prepare(cluster)
     write_services("snapshot")
     verified(cluster)
     eventually(is_in_snapshots, "all is in snapshots")

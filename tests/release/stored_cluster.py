@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import json
+import os
 import tarfile
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -131,6 +132,13 @@ def on_stored_data(release: str, home: Path) -> Iterator[ProcessCluster]:
             yield cluster
         finally:
             cluster.close()
+
+
+def cut_log(data: Path) -> None:
+    """Damages a stopped node's WAL, so that it ends inside its last record."""
+    sizes = {file: len(file.read_bytes().rstrip(b"\0")) for file in (data / "wal").glob("*.wal")}
+    segment = max(sizes, key=sizes.__getitem__)  # the others are spares
+    os.truncate(segment, sizes[segment] - 1)
 
 
 def lead_all(placement: Placement, node: NodeProcess) -> None:

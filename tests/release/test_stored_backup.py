@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import command
-from tests.release import stored_features, stored_level_5, stored_services
+from tests.release import stored_features, stored_level_5, stored_level_6, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored, scanned, unpack
 from tests.release.stored_features import LATE, METERS, connect, corrected, follow_rollout, levels, steady
@@ -113,3 +113,11 @@ class TestRelease040(TestRelease030):
         found = stored_level_5.find(cluster, record["saved"]["tokens of consumers"])
 
         assert differences(record["restored level 5"], found, may_grow=True) == {}
+
+
+class TestRelease050(TestRelease040):
+    release = "0.5.0"
+
+    def test_the_features_of_level_6_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
+        """As the release itself restored them. Devices keep their trials, so those that crashed stay bad."""
+        assert differences(record["restored level 6"], stored_level_6.find(cluster), may_grow=True) == {}

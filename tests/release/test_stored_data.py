@@ -21,9 +21,16 @@ from paho.mqtt import publish
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import command
-from tests.release import released, stored_features, stored_level_5, stored_services
+from tests.release import (
+    released,
+    stored_directories,
+    stored_features,
+    stored_level_5,
+    stored_level_6,
+    stored_services,
+)
 from tests.release.comparing import differences
-from tests.release.stored_cluster import NAMESPACES, Found, find, keys_of, on_stored_data, record_of
+from tests.release.stored_cluster import NAMESPACES, Found, find, keys_of, on_stored_data, record_of, unpack
 from tests.release.stored_features import (
     LATE,
     METERS,
@@ -73,6 +80,8 @@ def found(cluster: ProcessCluster, record: Found) -> Found:
         found["features"] = stored_features.find(cluster, record["saved"]["tokens of devices"])
     if "level 5" in record:
         found["level 5"] = stored_level_5.find(cluster, record["saved"]["tokens of consumers"])
+    if "level 6" in record:
+        found["level 6"] = stored_level_6.find(cluster)
     return found
 
 
@@ -356,3 +365,56 @@ class TestRelease040(TestRelease030):
         taken = stored_level_5.marks_of([change for page in pages for change in page.changes])
         stored = record["level 5"]["marks"][when]
         assert taken == {key: marks for key, marks in stored.items() if "/waiting/" in key} != {}
+
+
+class TestRelease050(TestRelease040):
+    release = "0.5.0"
+    level = 6
+
+    @pytest.mark.parametrize("what", record_of(release)["level 6"])
+    def test_the_features_of_level_6_are_found(self, record: Found, found: Found, what: str) -> None:
+        """Those in snapshots, and those that are only in the WAL."""
+        assert differences(record["level 6"][what], found["level 6"][what], may_grow=what == "undo") == {}
+
+    def test_write_behind_remembers_which_increments_were_refused(
+        self, cluster: ProcessCluster, source: ProcessCluster, found: Found
+    ) -> None:
+        """The table's position row has that, and a later increment inherits the refusal."""
+        key = stored_level_6.COUNTER
+        with stored_features.working(cluster, source, ""):
+            for when in TIMES:
+                with (
+                    connect(cluster, stored_level_6.namespace_of(when)) as client,
+                    pytest.raises(holdfast.HoldfastError, match="includes an increment that was refused"),
+                ):
+                    client.changes.wait(key, client.increment(key).revision)
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_a_stored_trial_continues_when_its_device_returns(
+        self, cluster: ProcessCluster, found: Found, when: str
+    ) -> None:
+        """The sleeping device receives the values at last, and reports them."""
+        with connect(cluster, stored_level_6.namespace_of(when)) as client:
+            client.devices.sync("soaking-sleeping", reported={"level": 9})
+
+            outcomes = {each.device: each.outcome for each in client.rollouts.devices("soaking")}
+
+        assert outcomes["soaking-sleeping"] == "trying"
+
+
+@pytest.mark.parametrize("release", ["0.5.0"])
+class TestOtherDirectories:
+    """These clusters have no TLS, so they cannot run beside the cluster of a class above."""
+
+    def test_a_first_map_that_was_spread_over_hosts_survives_a_move(
+        self, release: str, tmp_path: Path
+    ) -> None:
+        """The events still name the hosts on which they happened."""
+        unpack(release, tmp_path)
+
+        assert differences(record_of(release)["spread"], stored_directories.find_spread(tmp_path)) == {}
+
+    def test_a_salvaged_directory_is_recovered(self, release: str, tmp_path: Path) -> None:
+        unpack(release, tmp_path)
+
+        assert differences(record_of(release)["salvaged"], stored_directories.find_salvaged(tmp_path)) == {}

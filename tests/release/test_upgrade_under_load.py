@@ -11,11 +11,14 @@ from tests.release import released
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("release", "level"), [("0.1.0", 0), ("0.2.0", 3), ("0.3.0", 4), ("0.4.0", 5)])
+@pytest.mark.parametrize(
+    ("release", "level"), [("0.1.0", 0), ("0.2.0", 3), ("0.3.0", 4), ("0.4.0", 5), ("0.5.0", 6)]
+)
 def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path, release, level):
     """No call fails, every increment counts exactly once, and all replicas have equal digests.
 
-    After the finalization, leases serve reads.
+    After the finalization, leases serve reads. A release with today's level has nothing to finalize, so its
+    run ends after the downgrade.
     """
     released.require(release)
     has_new_level = level < LEVEL_MAX

@@ -12,7 +12,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-COMMITS: Final = {"0.1.0": "5b9dee7", "0.2.0": "b4bf8ea", "0.3.0": "c641a31a", "0.4.0": "3c49c308"}
+COMMITS: Final = {
+    "0.1.0": "5b9dee7",
+    "0.2.0": "b4bf8ea",
+    "0.3.0": "c641a31a",
+    "0.4.0": "3c49c308",
+    "0.5.0": "e16a5949",
+}
 """Version -> commit, oldest first."""
 LATEST: Final = list(COMMITS)[-1]
 
