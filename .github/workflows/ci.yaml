@@ -1,4 +1,4 @@
-# Runs .ci/run, and for a tag such as v0.5.0 then `make dist`. It publishes nothing: the files are an artifact of the run.
+# Runs .ci/run, and for a tag such as v0.6.0 then `make dist`. It publishes nothing: the files are an artifact of the run.
 name: CI
 
 on:

@@ -6,4 +6,4 @@ resources: [services.yaml, statefulset.yaml, disruption-budget.yaml]
 images:
   - name: holdfast
     newName: registry.example.com/holdfast
-    newTag: 0.5.0
+    newTag: 0.6.0
