@@ -22,7 +22,9 @@ Work: TypeAlias = Callable[["Connection"], Awaitable[Answer]]
 def open_admin(options: Options) -> Connection:
     """The admin client for the command's cluster. Use it as an async context manager."""
     try:
-        return connection.Connection.to(options.endpoints, options.timeout_s, **options.credentials)
+        return connection.Connection.to(
+            options.endpoints, options.timeout_s, pin=options.pin, **options.credentials
+        )
     except InvalidError as problem:
         if problem.field != "endpoints":
             raise

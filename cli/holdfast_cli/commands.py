@@ -31,12 +31,13 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
 from holdfast_cli import context_file, suggestions
-from holdfast_cli.lazy import admin_failures, asyncio
+from holdfast_cli.lazy import admin_failures, asyncio, endpoint_syntax, identity
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
+    from holdfast._admin.identity import Pin
     from holdfast.client import Client
 
     from holdfast_cli.context_file import Context
@@ -179,11 +180,16 @@ class Options:
             return str(self.given["endpoints"])
         return self.context.endpoints if self.context else DEFAULT_ENDPOINT
 
+    @cached_property
+    def pin(self) -> Pin:
+        """Keeps all connections of the command in the cluster that its first one has reached."""
+        return identity.Pin()
+
     @property
     def tls(self) -> Tls | bool:
         """The `tls` of `holdfast.connect`."""
         found = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
-        return found if any(found) else "s://" in self.endpoints.lower()
+        return found if any(found) else endpoint_syntax.demands_tls(self.endpoints)
 
     def _setting(self, field: str) -> str | None:
         """A context that was typed counts more than the environment, which is meant for another cluster."""
@@ -222,10 +228,10 @@ class Options:
         return str(self.given.get("output", "table"))
 
     @staticmethod
-    def of_cluster(name: str) -> Options:
+    def of_cluster(name: str, timeout_s: float) -> Options:
         """Options for a second cluster, by context or endpoints, without the first one's credentials."""
         options, field = Options(), "endpoints" if ":" in name else "context"
-        options.given, options.typed = {field: name}, {field}
+        options.given, options.typed = {field: name, "timeout_s": timeout_s}, {field}
         return options
 
     def note_cluster(self) -> None:

@@ -76,8 +76,9 @@ class _SdkModule:
 if TYPE_CHECKING:
     import asyncio
 
-    from holdfast._admin import connection, older_nodes, polling, recovery, survey
+    from holdfast._admin import connection, identity, older_nodes, polling, recovery, survey
     from holdfast._admin import failures as admin_failures
+    from holdfast._shared.network import endpoints as endpoint_syntax
     from holdfast._shared.protocol import shard_messages
     from holdfast.v1 import (
         access_pb2,
@@ -92,6 +93,8 @@ else:
     asyncio = on_use("asyncio")
     admin_failures = _SdkModule("_admin.failures")
     connection = _SdkModule("_admin.connection")
+    endpoint_syntax = _SdkModule("_shared.network.endpoints")
+    identity = _SdkModule("_admin.identity")
     older_nodes = _SdkModule("_admin.older_nodes")
     polling = _SdkModule("_admin.polling")
     recovery = _SdkModule("_admin.recovery")

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import holdfast
 import holdfast.admin
 import pytest
+from holdfast.v1.placement_pb2 import ListNodesRequest
+from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from tests.integration.process_cluster import ProcessCluster
+from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 from tests.release import released
 from tests.release.stored_cluster import WITHIN_S
@@ -72,3 +75,26 @@ def test_the_admin_client_changes_nothing_if_a_setting_would_be_ignored(tmp_path
             assert admin.get_namespace("new") is None
             old = admin.change_namespace("old", limits=holdfast.admin.Limits())
             assert (old.eviction, old.strict_ttl) == ("noevict", False)
+
+
+def test_clusters_of_the_first_release_are_told_apart_although_they_share_a_name(tmp_path: Path) -> None:
+    """Their nodes name no incarnation."""
+    released.require("0.1.0")
+    environment = released.environment("0.1.0", tmp_path / "released")
+    with (
+        closing(ProcessCluster(tmp_path / "own", nodes=2, environment=environment)) as own,
+        closing(ProcessCluster(tmp_path / "other", nodes=1, environment=environment)) as other,
+    ):
+        for cluster in (own, other):
+            cluster.start(init=True)
+            eventually(partial(_has_directory_ids, cluster), "the nodes have reported")
+
+        refused = command(own, f"namespace create shop --endpoints {own.address(1)},{other.address(1)}", 3)
+
+        assert "lead to two clusters" in refused["error"]
+        command(own, "namespace create shop")
+
+
+def _has_directory_ids(cluster: ProcessCluster) -> bool:
+    with cluster.nodes[1].channel() as channel:
+        return all(node.incarnation for node in PlacementStub(channel).ListNodes(ListNodesRequest()).nodes)

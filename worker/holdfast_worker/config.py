@@ -17,7 +17,7 @@ import msgspec
 from holdfast import HoldfastError, Tls
 from holdfast._redaction import HIDDEN, redact
 from holdfast._shared.jobs.records import DEFAULT_DESTINATION
-from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
+from holdfast._shared.network.endpoints import demands_tls, find_credentials, find_token, parse_endpoints
 from holdfast._shared.text_files import read_text
 from holdfast.keys import NAMESPACE
 
@@ -168,7 +168,7 @@ class Config:
         parse_endpoints(endpoints)
         ca, cert, key = (folder / settings[name] if name in settings else None for name in _TLS_KEYS[:3])
         given = Tls(ca, cert, key, settings.get("tls_server_name"))
-        tls = given if any(given) else "s://" in endpoints.lower()
+        tls = given if any(given) else demands_tls(endpoints)
         token = self._secret(settings, "token", folder).strip()
         self._remember(token)
         find_token(token, has_tls=find_credentials(tls, endpoints) is not None)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from holdfast import Compare, HoldfastError, Step
-from holdfast._admin.clients import clock_ms
+from holdfast._admin.clients import clock_ms, pin_of, pinned
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATES, STATUSES
 from holdfast._shared.jobs.entries import Entry, decoded
@@ -193,7 +193,8 @@ class Holder:
         if state is None:
             raise StoppedError("its saved state is no JSON object. Delete the job and create it again")
         # Its own connections, so that its pages hold up neither leases nor other jobs.
-        async with self._connect(namespace=self.job.namespace, name=f"job {self.job.path}") as client:
+        connecting = self._connect(namespace=self.job.namespace, name=f"job {self.job.path}")
+        async with pinned(connecting, pin_of(self._client)) as client:
             self._run = Run(
                 self.job, client, self.destination, state, self._save, is_held=lambda: self._lease.is_held
             )

@@ -102,9 +102,9 @@ class Tracker:
             await asyncio.sleep(POLL_S)
 
     async def settled(self, job: Job) -> Entry:
-        """Waits up to START_S until a worker has tried the job, or it is clear that none can."""
+        """Waits for a limited time until a worker has tried the job, or it is clear that none can."""
         clock = asyncio.get_running_loop().time
-        deadline = clock() + START_S
+        deadline = clock() + max(START_S, self.client.timeout_s)
         while True:
             entry = await self.jobs.wait(job, lambda entry: entry.phase not in _UNTRIED, NOTICE_S)
             if entry is None:

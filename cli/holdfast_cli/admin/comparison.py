@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Self
 
 from holdfast._admin import survey
-from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
+from holdfast._admin.connection import SILENCE_S, Connection
 from holdfast._shared.status.digests import Comparison, compare_replicas, indexes_ahead
 from holdfast._shared.status.overview import NodeReplica, Overview, best_replica
 from holdfast.errors import HoldfastError
@@ -119,8 +119,8 @@ async def _digests_of(node: Connection, number: int, at: dict[int, int]) -> list
     request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_INCLUDED, groups=at, digest_at=at)
     answer = asyncio.create_task(node.list_replicas(request, timeout_s=math.inf))
     try:
-        while not (await asyncio.wait({answer}, timeout=ENDPOINT_TIMEOUT_S))[0]:
-            await node.get_map(pb.GetMapRequest(), timeout_s=ENDPOINT_TIMEOUT_S)
+        while not (await asyncio.wait({answer}, timeout=SILENCE_S))[0]:
+            await node.get_map(pb.GetMapRequest())
         return survey.replicas_in(answer.result(), number)
     except HoldfastError:
         return []

@@ -91,8 +91,9 @@ async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
     """The sums over all nodes, the busiest first."""
 
     async def keys_of(node: Node) -> Iterable[HotKey]:
+        request, timeout_s = pb.ListHotKeysRequest(), survey.timeout_for(admin, node)
         try:
-            return (await admin.at(node.address).list_hot_keys(pb.ListHotKeysRequest())).keys
+            return (await admin.at(node.address).list_hot_keys(request, timeout_s=timeout_s)).keys
         except HoldfastError:
             note(f"node {node.id} did not answer: its share is missing ({node.address} cannot be reached)")
             return ()

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import holdfast
 from holdfast._admin import survey
-from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
+from holdfast._admin.connection import Connection
 from holdfast._shared import retry
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
@@ -36,6 +36,7 @@ async def create(
     """Returns the folder of the new backup. only: these namespaces; empty: all. salvage: see `Sources`."""
     sources = Sources(admin, salvage=salvage)
     first = await patiently(admin, lambda _: sources.catalog(), is_first=True)
+    await admin.check_endpoints()
     created_ms = time.time_ns() // 1_000_000
     folder = place.new_backup(first.catalog.cluster_id, created_ms)
     try:
@@ -59,9 +60,9 @@ async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
     """Notifies every node of a finished backup, for its metrics. A failure is only a warning."""
     answers: list[pb.RecordBackupResponse | BaseException] = []
     with contextlib.suppress(HoldfastError):
-        nodes, timeout_s = (await survey.nodes(admin))[0], min(admin.timeout_s, ENDPOINT_TIMEOUT_S)
+        nodes, _ = await survey.nodes(admin)
         calls = (
-            admin.at(node.address).record_backup(request, timeout_s=timeout_s)
+            admin.at(node.address).record_backup(request, timeout_s=survey.timeout_for(admin, node))
             for node in nodes
             if node.address
         )

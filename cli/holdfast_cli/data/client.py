@@ -15,6 +15,7 @@ import click
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
 
+from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import CommandError, Function, Options, cluster_options, namespace_option, run
 from holdfast_cli.data.state_files import StateFile, exclusively, read_state, write_state
 from holdfast_cli.parameters import MILLISECONDS
@@ -78,12 +79,18 @@ def parse_freshness(level: str | None, bound_ms: int | None, or_linearizable: bo
 
 @asynccontextmanager
 async def open_client(
-    options: Options, namespace: str, session_file: Path | None = None
+    options: Options, namespace: str, session_file: Path | None = None, *, follows: bool = False
 ) -> AsyncIterator[Client]:
-    """Connects a client. Loads the session from its file before, and saves it after."""
+    """Connects a client. Loads the session from its file before, and saves it after.
+
+    follows: the client may follow a cluster that replaces its own, as a reader does. Otherwise it stays in
+        its cluster, and all endpoints must lead there.
+    """
+    from holdfast._admin.clients import is_fake, pinned  # it loads the SDK
+
     token = read_state(session_file) if session_file is not None else None
     level = Level.LINEARIZABLE if session_file is None else Level.SESSION
-    async with options.connect(
+    connecting = options.connect(
         options.endpoints,
         namespace=namespace,
         level=level,
@@ -91,7 +98,11 @@ async def open_client(
         session=token or None,
         name="holdfast cli",
         **options.credentials,
-    ) as client:
+    )
+    async with pinned(connecting, options.pin) as client:
+        if not (follows or is_fake(client)):
+            async with open_admin(options) as admin:
+                await admin.check_endpoints()
         try:
             yield client
         except BaseException:
@@ -144,7 +155,7 @@ def ask_cluster(
     """Connects a client, runs `ask` with it and returns its answer. writes: see `run`."""
 
     async def work() -> Answer:
-        async with open_client(options, namespace, session_file) as client:
+        async with open_client(options, namespace, session_file, follows=not writes) as client:
             return await ask(client)
 
     return run(work(), writes=writes)

@@ -85,7 +85,7 @@ def watch(
 
     async def work() -> None:
         async with (
-            open_client(options, namespace) as client,
+            open_client(options, namespace, follows=True) as client,
             client.watch(
                 **bounds, from_=points, or_snapshot=snapshot, with_previous=previous, keys_only=keys_only
             ) as changes,

@@ -42,8 +42,9 @@ from holdfast_cli.commands import (
     InterruptedCommandError,
     Options,
     note,
+    run,
 )
-from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.client import ask_cluster, open_client
 from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
@@ -81,7 +82,7 @@ class Import:
     ) -> None:
         self._options, self._namespace = options, namespace
         self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
-        self._timeout_s = options.timeout_s if "timeout_s" in options.given else PATIENCE_S
+        self._timeout_s = max(options.timeout_s, 0 if "timeout_s" in options.given else PATIENCE_S)
         self._sources: Sources
         self._remarks: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
@@ -295,9 +296,11 @@ class Import:
                 await work(client, request)
                 progress.show(done())
 
-            return ask_cluster(
-                self._options, self._namespace, None, lambda client: self._send(client, staging, shown_work)
-            )
+            async def send() -> _Failures:
+                async with open_client(self._options, self._namespace) as client:
+                    return await self._send(client, staging, shown_work)
+
+            return run(send())
 
     async def _send(self, client: Client, staging: Staging, work: _Work) -> _Failures:
         """Works until the first failure, and waits for the calls in flight. Returns the failures."""

@@ -172,7 +172,8 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
             )
         options.note_cluster()
         discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
-        if entry.holder and not entry.flaw and (holder := (await tracker.pause(job, RELEASE_S)).holder):
+        release_s = max(RELEASE_S, options.timeout_s)
+        if entry.holder and not entry.flaw and (holder := (await tracker.pause(job, release_s)).holder):
             note(f"warning: worker {one_line(holder)} is still ending its last step")
         await tracker.jobs.delete(job)
     count = "the changes" if discarded is None else f"about {count_text(discarded, 'change')}"

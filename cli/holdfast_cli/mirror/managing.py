@@ -37,8 +37,6 @@ from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_S: Final = 0.25
 STALLED_S: Final = 30.0
-SOURCE_S_MAX: Final = 10.0
-"""A promotion waits no longer for a source that is lost."""
 
 
 @asynccontextmanager
@@ -47,8 +45,7 @@ async def connected(options: Options) -> AsyncIterator[Clusters]:
     async with tracking.open_tracker(options, DEFAULT_NAMESPACE) as tracker, AsyncExitStack() as stack:
 
         async def connect(name: str) -> Client:
-            other = Options.of_cluster(name)
-            other.given["timeout_s"] = min(options.timeout_s, SOURCE_S_MAX)
+            other = Options.of_cluster(name, options.timeout_s)
             try:
                 return await stack.enter_async_context(open_client(other, DEFAULT_NAMESPACE))
             except click.UsageError as unknown_context:
@@ -109,6 +106,7 @@ def _destination(options: Options, given: str | None, source: str) -> str:
 async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
     """Raises CommandError if the job does not work."""
     name, worked_at = job.namespace, time.monotonic()
+    stalled_s = max(STALLED_S, tracker.client.timeout_s)
     with ProgressDisplay(f"copying {name}") as display:
         while entry := await tracker.jobs.get(name, KIND):
             progress = entry.progress or Progress()
@@ -121,7 +119,7 @@ async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
                 done, total, worked_at = progress.done or 0, progress.total or 0, time.monotonic()
                 if total:
                     display.show(done, total, f"{100 * done // total} % of {count_text(total, 'key')}")
-            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + STALLED_S:
+            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + stalled_s:
                 cause = f"Its job is {entry.phase}" + (f": {why}" if why else "")
                 raise CommandError(f"{name} is a mirror, but its copy is not complete. {cause}")
             if why:

@@ -82,10 +82,8 @@ async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleR
         problem = node.problem
         if not problem:
             request = pb.GetReadSampleRequest(name=name, node=node.node)
-            try:  # it is too large for the short time of a query, and for asking several endpoints at once
-                samples.append(
-                    await admin.at(admin.endpoints[0]).get_read_sample(request, timeout_s=admin.timeout_s)
-                )
+            try:  # it is too large for asking several endpoints at once
+                samples.append(await admin.at(admin.endpoints[0]).get_read_sample(request))
             except HoldfastError as failure:
                 problem, last_failure = failure.message, failure
         if problem:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -27,7 +26,7 @@ from holdfast_cli.parameters import NODE_IDS
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.recovery_pb2 import RecoveredRange, RecoveryPlan
+    from holdfast.v1.recovery_pb2 import ApplyRecoveryResponse, RecoveredRange, RecoveryPlan
 
 PLAN_S = 30.0
 """The node waits for the nodes that do not answer."""
@@ -112,9 +111,16 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
     """
     with sendable():
         request = recovery_pb2.ApplyRecoveryRequest(id=plan_id.encode(errors="replace").decode(), off=off)
-    ask(options, partial(_check_lost_nodes, timeout_s=max(options.timeout_s, PLAN_S)))
+
+    async def work(admin: Connection) -> ApplyRecoveryResponse:
+        await _check_lost_nodes(admin, max(options.timeout_s, PLAN_S))
+        # The endpoints may differ in their incarnation after an interrupted recovery. The plan's id already
+        # ties the request to one cluster.
+        admin.pin.endpoints_agree = True
+        return await admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S))
+
     answer = ask(
-        options, lambda admin: admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S)),
+        options, work,
         writes=True, continues="the recovery continues. Run this command again to wait for it to finish",
         if_unknown="run this command again once the node is back, or `holdfast recover plan` on another one",
     )  # fmt: skip

@@ -162,7 +162,7 @@ async def _settled(client: Client, name: str) -> Rollout:
             if not may_pass(failure.reason):
                 raise
             text = str(failure)
-        if clock() > worked_at + STUCK_S:
+        if clock() > worked_at + max(STUCK_S, client.timeout_s):
             raise CommandError(f"rollout {name} is stored, but makes no progress: {text}", EXIT_UNKNOWN)
         if clock() > noted_at + NOTE_S and text != noted:
             noted_at, noted = clock(), text

@@ -16,6 +16,7 @@ from holdfast._shared.hosts import HOSTS_MIN, PEER_PORT_ABOVE
 
 from holdfast_cli import certs, context_file
 from holdfast_cli.commands import CommandError, Options, output_option
+from holdfast_cli.lazy import endpoint_syntax
 from holdfast_cli.output import print_rows, remark, warn
 from holdfast_cli.safe_files import locked, replace_file
 from holdfast_cli.setup import host_file
@@ -170,7 +171,7 @@ def _check_context(name: str, hosts: Sequence[Host], folder: Path, *, has_moved:
             f"the context {name} trusts {known.tls_ca or 'no CA'}, not {own}: give the folder of its CA with"
             f" --dir. {other_way}"
         )
-    present = set(known.endpoints.split(","))
+    present = set(endpoint_syntax.parse_endpoints(known.endpoints))
     left_out = sorted(present - {host.address for host in hosts})
     if 2 * len(left_out) >= len(present) and not has_moved:
         raise CommandError(

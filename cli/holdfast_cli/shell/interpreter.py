@@ -14,8 +14,9 @@ from types import TracebackType
 from typing import Any, Final, Self, TextIO
 
 import click
-from holdfast._redaction import redact
+from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast._shared.text_files import TextFileError, TextLines
+from holdfast.errors import InvalidError
 from holdfast.types import Level
 
 from holdfast_cli import failures
@@ -62,8 +63,11 @@ class Interpreter:
 
     @property
     def cluster(self) -> str:
-        """The cluster's name in the prompt: its first endpoint, which has not been checked yet."""
-        return redact(self._options.endpoints.split(",")[0].rpartition("@")[2].strip())
+        """The cluster's name in the prompt: its first endpoint."""
+        try:
+            return parse_endpoints(self._options.endpoints)[0]
+        except InvalidError:  # the first command reports it; the text may contain a password
+            return "?"
 
     # ---- lines ----
 

@@ -61,11 +61,9 @@ async def of_cluster(
     own: Options, name: str, namespace: str, prefix: bytes, size: int, at: str | None
 ) -> Pages:
     """The position is the scan's position. The target's credentials are never sent to the source."""
-    async with open_client(Options.of_cluster(name), namespace) as client:
+    async with open_client(Options.of_cluster(name, own.timeout_s), namespace) as client:
         while at != "":
-            page = await client.scan_page(
-                prefix=prefix, limit=size, from_=bytes.fromhex(at or ""), timeout_s=own.timeout_s
-            )
+            page = await client.scan_page(prefix=prefix, limit=size, from_=bytes.fromhex(at or ""))
             items = [i for i in page.items if i.value != LOADING and not 0 < i.ttl_ms < TTL_MS_MIN]
             at = page.next.hex()
             yield [Row(0, item.key, item.value, item.ttl_ms) for item in items], at

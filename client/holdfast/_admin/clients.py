@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, NamedTuple, cast
 
-from holdfast._admin.methods import Admin, Method, Request, Response
+from holdfast._admin.identity import Identity, Pin
+from holdfast._admin.methods import Admin, DeduplicatedChange, Method, Request, Response
 from holdfast._bulk.many import put_all
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared.documents.home import Home, home_of
+from holdfast._shared.following import Origin
 from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
+from holdfast.errors import Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.types import Level
 from holdfast.v1.cache_pb2 import CompareAndSet
@@ -55,6 +59,27 @@ def cluster_of(client: Client) -> KnownCluster:
         sorted(session.router.nodes().values()),
         bool(streams),
     )
+
+
+def pin_of(client: Client) -> Pin:
+    """Returns a pin for the client's present cluster. That of a fake is empty."""
+    if is_fake(client):
+        return Pin()
+    known = cluster_of(client)
+    return Pin(Identity(Origin(known.id, known.incarnation), addresses=frozenset(known.addresses)))
+
+
+@asynccontextmanager
+async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> AsyncIterator[Client]:
+    """Opens a client. Raises ConditionFailedError if it has reached another cluster than the pinned one."""
+    async with connecting as client:
+        if (found := pin_of(client).cluster) and not pin.accepts(found):
+            raise error(
+                Reason.CONDITION_FAILED,
+                f"the work began in {pin.cluster and pin.cluster.origin}, but the endpoints now lead to"
+                f" {found.origin}: check the endpoints, and start again",
+            )
+        yield client
 
 
 def map_of(client: Client) -> ShardMap:
@@ -135,12 +160,15 @@ class _SessionAdmin(Admin):
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
     ) -> Response:
         shard = None if self._place is None else self._session.map.at(self._namespace, self._place)
+        timeout_s = timeout_s or self.timeout_s
+        is_awaited = method.changes(request) and not isinstance(method, DeduplicatedChange)
+        long_poll_s = 2 * getattr(request, "wait_ms", 0) / 1000
         answer = await unary.call(
             self._session,
             method.path,
             request.SerializeToString(),
-            timeout_s or self.timeout_s,
+            timeout_s,
             node=shard.leader if shard else 0,
-            waits_s=2 * getattr(request, "wait_ms", 0) / 1000,  # a long poll
+            waits_s=timeout_s if is_awaited else long_poll_s,
         )
         return method.response.FromString(answer)

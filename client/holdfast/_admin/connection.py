@@ -6,52 +6,51 @@
   refusal for lack of a majority: after any other failure it may have been applied.
 - A node outside the majority is asked only if no endpoint inside it answers.
 - A refusal that names the leader is followed to the leader.
-- If the endpoints are a tunnel or a proxy, the address of a node may lead to another cluster. It is checked
-  before it gets a request.
+- Requests go only to the cluster that an endpoint has named first. Any address may lead to another one, so
+  each new connection is checked before it gets a request.
+- An address that is silent gets the whole timeout. One that refuses the connection fails at once.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import copy
 import math
 import os
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, Self, TypeVar
 
 from grpc import StatusCode
 
 from holdfast._admin.failures import Failures
+from holdfast._admin.hedging import HEDGE_S, Hedge
+from holdfast._admin.identity import Identity, Pin
+from holdfast._admin.links import ConnectError, Link, Links
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._shared import retry, system
+from holdfast._shared.following import Origin, cluster_to_follow
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import Credentials
-from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
-from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.network.settings import Tls
 from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
-from holdfast.v1.cache_pb2 import Welcome
 
-ENDPOINT_TIMEOUT_S: Final = 2.0
-"""How long one endpoint may take to answer a query, or to accept a connection."""
-HEDGE_S: Final = 0.25
+SILENCE_S: Final = 2.0
+"""How long a silent node may delay a result that other nodes can provide."""
 NO_MAJORITY_S: Final = 5.0
 """After a search for the majority has failed, calls do not wait for the silent endpoints for so long."""
 PROXY_CHECK_S: Final = 0.5
+MOVES_MAX: Final = 2
+"""How often a call moves to a new connection because the old one has closed without taking it."""
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
-
-# On a slow link, a ping waits behind the pages of a backup.
-_PATIENCE: Final = Patience(connect_s=ENDPOINT_TIMEOUT_S, ping_s=15.0)
 
 _MAJORITY: Final = ((wire.MAJORITY_METADATA, "1"),)
 T = TypeVar("T")
@@ -61,27 +60,30 @@ NEEDS_DIRECT: Final = (
 )
 
 
-class _Origin(NamedTuple):
-    """Which cluster a node belongs to."""
+@dataclass
+class _Findings:
+    """What a connection and its copies have learned about addresses.
 
-    cluster_id: str
-    incarnation: int
+    Attributes:
+        clusters: what the latest attempt to connect found at each address. None if it failed.
+        nodes: the addresses that the cluster lists for its nodes.
+        connected_at: when the pinned cluster last had a working connection.
+    """
 
-
-class _Proxy:
-    """What a connection and its copies know if its endpoints are not the addresses of nodes."""
-
-    def __init__(self, endpoints: Sequence[str]) -> None:
-        self.origin: _Origin | None = None  # None: they are, or it is not known
-        self.trusted = set(endpoints)
+    clusters: dict[str, Identity | None] = field(default_factory=dict)
+    nodes: set[str] = field(default_factory=set)
+    connected_at: float = 0.0
 
 
 class Connection(Admin):
     """Connections to the endpoints. Use as an async context manager.
 
+    Without endpoints it belongs to no cluster, and `at` calls whichever node has the address.
+
     Attributes:
         endpoints: the one that is asked first comes first.
         routes: for the address of a node, another way to it, such as its admin.sock.
+        pin: its cluster. Share it with another connection to keep both in one cluster.
     """
 
     def __init__(
@@ -90,15 +92,18 @@ class Connection(Admin):
         timeout_s: float,
         credentials: Callable[[], Credentials] | None = None,
         token: ApiToken | None = None,
+        pin: Pin | None = None,
     ) -> None:
         self.endpoints = list(endpoints)
         self.timeout_s = timeout_s
         self.routes: dict[str, str] = {}
-        self._follows_leader = True
+        self.pin = pin or Pin()
+        self._is_for_one_node = False
         self._no_majority_at = -math.inf
         self._given = tuple(endpoints)
-        self._proxy = _Proxy(endpoints)
-        self._channels = Channels(credentials, token, patience=_PATIENCE)
+        self._findings = _Findings()
+        self._token = token or ApiToken()
+        self._links = Links(timeout_s, credentials, self._token, identifies=bool(endpoints))
 
     @classmethod
     def to(
@@ -107,10 +112,11 @@ class Connection(Admin):
         timeout_s: float,
         tls: Tls | bool = False,
         api_token: str | os.PathLike[str] = "",
+        pin: Pin | None = None,
     ) -> Self:
         """From arguments as `holdfast.connect` takes them, without the environment. Raises InvalidError."""
         addresses, credentials = parse_endpoints(endpoints), find_credentials(tls, endpoints)
-        return cls(addresses, timeout_s, credentials, find_token(api_token, has_tls=bool(tls)))
+        return cls(addresses, timeout_s, credentials, find_token(api_token, has_tls=bool(tls)), pin)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} to {','.join(self.endpoints)}>"
@@ -123,65 +129,137 @@ class Connection(Admin):
 
     async def close(self) -> None:
         """Closes all channels and ends their calls."""
-        await self._channels.close()
+        await self._links.close()
+
+    @property
+    def silence_s(self) -> float:
+        """The timeout for a node that the caller can do without. A distant cluster gets more time."""
+        return min(self.timeout_s, round(SILENCE_S + 2 * (self._links.connect_s or 0.0), 1))
 
     def at(self, address: str) -> Self:
         """Calls only this node, with one attempt, over the same channels. Do not close it."""
         one = copy.copy(self)
-        one.endpoints, one._follows_leader = [self.routes.get(address, address)], False
+        one.endpoints, one._is_for_one_node = [self.routes.get(address, address)], True
         return one
+
+    # ---- which cluster is where ----
 
     async def note_nodes(self, addresses: Mapping[int, str]) -> None:
         """Takes the addresses of the nodes, by id, before any of them is called. Raises nothing.
 
-        If no endpoint is among them, it finds out which cluster and which node the endpoint leads to.
+        If the node behind the endpoint cannot be reached at its own address, the endpoint becomes its route.
         """
-        endpoint, proxy = self.endpoints[0], self._proxy
-        is_direct = not set(self._given).isdisjoint(addresses.values()) or endpoint.startswith("unix:")
-        if is_direct or proxy.origin is not None or endpoint not in self._given:
-            return
-        with contextlib.suppress(TransportError):
-            welcome = await self._welcome(endpoint)
-            proxy.origin = _Origin(welcome.cluster_id, welcome.incarnation)
-            if own := addresses.get(welcome.node):
-                try:
-                    await self._connect(own, PROXY_CHECK_S)
-                except TransportError:
-                    self.routes[own] = endpoint
+        endpoint, findings = self.endpoints[0], self._findings
+        behind = findings.clusters.get(endpoint) if endpoint in self._given else None
+        own = addresses.get(behind.node, endpoint) if behind else endpoint
+        is_new = own not in findings.nodes
+        findings.nodes = set(addresses.values())
+        if is_new and own != endpoint and not endpoint.startswith("unix:"):
+            try:
+                await self._connect(own, PROXY_CHECK_S)
+            except TransportError:
+                self.routes[own] = endpoint
 
-    async def _welcome(self, address: str) -> Welcome:
-        """The first message of a session, the only one that names the incarnation. Raises TransportError."""
-        stream = self._channels.open_stream(address)
+    async def check_endpoints(self) -> None:
+        """Raises InvalidError if an endpoint leads to another cluster than the one that has answered.
+
+        A silent endpoint is most likely a node that is down, especially if the cluster lists its address.
+        """
+        own = self.pin.cluster
+        if own is None or self.pin.endpoints_agree or len(self._given) < 2:
+            return
+        limits_s = (HEDGE_S if each in own.addresses else self.silence_s for each in self._given)
+        found = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
+        for address, other in zip(self._given, found, strict=True):
+            if isinstance(other, Identity) and not own.is_same_cluster(other):
+                message = (
+                    f"the endpoints lead to two clusters: {address} belongs to {other.origin}, and another"
+                    f" endpoint to {own.origin}. Give only the endpoints of the cluster that you mean"
+                )
+                raise error(Reason.INVALID, message, field="endpoints")
+        self.pin.endpoints_agree = True
+
+    async def identify(self, address: str, timeout_s: float) -> Identity | None:
+        """Asks who is at an address, in whichever cluster. None if nobody answers. Raises a refusal."""
         try:
-            async with asyncio.timeout(ENDPOINT_TIMEOUT_S):
-                await stream.write(wire.hello(system.random_bytes(16), "an administrator"))
-                first = await stream.read()
-        except TimeoutError:
-            raise _timed_out() from None
-        finally:
-            stream.cancel()
-        if first is EOF:
-            raise TransportError(StatusCode.UNAVAILABLE, "closed before the welcome", was_sent=False)
-        return wire.StreamResponse.FromString(first).welcome
+            link = await self._open(self.routes.get(address, address), timeout_s)
+        except TransportError:
+            return None
+        if link.refusal and (refusal := link.refusal.node_error or link.refusal.proxy_denial(address)):
+            raise refusal
+        return link.identity
+
+    def successor(self) -> Self | None:
+        """Returns a connection to the cluster that has replaced this one, if any. It shares the channels."""
+        own, findings = self.pin.cluster, self._findings
+        if own is None:
+            return None
+
+        def origin_at(address: str) -> Origin | None:
+            found = findings.clusters.get(address, own)
+            if found is not None and found.origin == own.origin and not own.is_same_cluster(found):
+                return found.origin._replace(incarnation=0)  # neither is known to be the later one
+            return found and found.origin
+
+        origins = list(map(origin_at, self._given))
+        silent_s = system.monotonic() - findings.connected_at
+        chosen = cluster_to_follow(own.origin, origins, list(map(origin_at, findings.nodes)), silent_s)
+        if chosen is None:
+            return None
+        new = copy.copy(self)
+        new.pin = Pin(findings.clusters[self._given[origins.index(chosen)]], endpoints_agree=True)
+        new.endpoints, new.routes = list(self._given), {}
+        new._findings = _Findings(connected_at=system.monotonic())
+        return new
+
+    async def _open(self, address: str, limit_s: float) -> Link:
+        """Returns a link to whichever node has the address. Raises ConnectError."""
+        try:
+            async with asyncio.timeout(None if limit_s == math.inf else limit_s):
+                link = await self._links.open(address)
+        except (TimeoutError, ConnectError) as failure:
+            self._findings.clusters[address] = None
+            raise (failure if isinstance(failure, ConnectError) else _timed_out(limit_s)) from None
+        self._findings.clusters[address] = link.identity
+        return link
+
+    async def _connect(self, address: str, limit_s: float) -> Link:
+        """Returns a link to a node of the pinned cluster. Raises ConnectError."""
+        link, pin, is_endpoint = await self._open(address, limit_s), self.pin, address in self._given
+        if not self._given:
+            return link
+        if link.refusal is not None:
+            if not is_endpoint:  # a stranger's refusal must not end the call
+                details = link.refusal.details
+                raise ConnectError(link.refusal, why=f"does not say which cluster it belongs to: {details}")
+            if pin.cluster is not None:
+                raise ConnectError(link.refusal)
+            return link  # such as an empty node before `cluster init`; there is no cluster to leave yet
+        assert link.identity is not None
+        if pin.cluster is None and not is_endpoint:
+            raise _unusable("cannot be checked, because no endpoint has said which cluster it belongs to")
+        if not pin.accepts(link.identity):
+            raise _unusable(f"belongs to another cluster ({link.identity.origin})")
+        self._findings.connected_at = system.monotonic()
+        return link
+
+    # ---- calls ----
 
     async def call(
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
     ) -> Response:
         """Raises HoldfastError; `failures.UnansweredError` if no node has considered the request.
 
-        timeout_s: how long one node may take; math.inf: no limit. Default: that of the connection, but at
-        most ENDPOINT_TIMEOUT_S for a query.
+        timeout_s: how long one node may take; math.inf: no limit. Default: that of the connection.
         """
-        is_change = method.changes(request)
-        if timeout_s is None:
-            timeout_s = self.timeout_s if is_change else min(self.timeout_s, ENDPOINT_TIMEOUT_S)
-        send = self._send_once if is_change else self._ask_each
+        timeout_s = self.timeout_s if timeout_s is None else timeout_s
+        send = self._send_once if method.changes(request) else self._ask_each
         attempts = retry.Attempts(_POLICY, began=0.0, deadline=math.inf, is_write=True)
         while True:
             try:
                 return await send(method, request, timeout_s)
             except HoldfastError as refusal:
-                if not (self._follows_leader and refusal.reason is Reason.NOT_LEADER and refusal.leader):
+                if self._is_for_one_node or not (refusal.reason is Reason.NOT_LEADER and refusal.leader):
                     raise
                 if attempts.failed(refusal, now=0.0, jitter=0.0, has_hint=True) == retry.GiveUp():
                     raise
@@ -190,16 +268,17 @@ class Connection(Admin):
     async def read_shard(self, request: ReadShardRequest) -> AsyncGenerator[ReadShardResponse]:
         """The pages of Backup.ReadShard from the first endpoint. Each may take `timeout_s`.
 
-        Raises HoldfastError. Use it with `contextlib.aclosing`, which ends the call.
+        Raises HoldfastError, and does so early if the node is silent, so that the caller can try another
+        replica. Use it with `contextlib.aclosing`, which ends the call.
         """
         address = self.endpoints[0]
         failures = Failures()
         try:
-            await self._connect(address)
+            link = await self._connect(address, self.silence_s)
         except TransportError as failure:
-            await self._note_failed_query(failures, address, failure, ENDPOINT_TIMEOUT_S)
+            self._note_failure(failures, address, failure, self.silence_s)
             raise failures.error("backups") from None
-        call = self._channels.open_responses(address, rpc_of(request).path, request.SerializeToString())
+        call = link.channel.stream(rpc_of(request).path, self._token.metadata(), request.SerializeToString())
         try:
             while True:
                 async with asyncio.timeout(self.timeout_s):
@@ -211,7 +290,7 @@ class Connection(Admin):
             failures.add_silence(address, "has stopped answering")
             raise failures.error("backups") from None
         except TransportError as failure:
-            await self._note_failed_query(failures, address, failure, self.timeout_s)
+            self._note_failure(failures, address, failure, self.timeout_s)
             raise failures.error("backups") from None
         finally:
             call.cancel()
@@ -229,46 +308,44 @@ class Connection(Admin):
         address: str,
     ) -> Response:
         """Raises TransportError."""
-        # On a slow link, connecting takes several round trips. Only a short timeout includes them.
-        await self._connect(address, timeout_s if timeout_s < ENDPOINT_TIMEOUT_S else None)
-        limit_s = None if timeout_s == math.inf else timeout_s
-        answer = await self._channels.call(
-            address, method.path, request.SerializeToString(), limit_s, headers
-        )
-        return method.response.FromString(answer)
+        await self._look_up(address)
+        deadline, data, moves = system.monotonic() + timeout_s, request.SerializeToString(), 0
+        while True:
+            link = await self._connect(address, min(timeout_s, self.timeout_s))
+            left_s = None if timeout_s == math.inf else max(0.0, deadline - system.monotonic())
+            try:
+                answer = await link.channel.call(method.path, data, left_s, self._token.metadata() + headers)
+            except TransportError as failure:
+                if failure.was_sent or moves == MOVES_MAX or await link.is_open():
+                    raise
+                moves += 1
+            else:
+                self._findings.connected_at = system.monotonic()
+                return method.response.FromString(answer)
 
     async def _first(
-        self,
-        left: list[str],
-        attempt: Callable[[str], Awaitable[T]],
-        note: Callable[[str, TransportError], Awaitable[None]],
+        self, left: list[str], attempt: Callable[[str], Awaitable[T]], failures: Failures, timeout_s: float
     ) -> tuple[str, T] | None:
-        """The first address at which the attempt succeeds, and its result.
+        """Returns the first address at which the attempt succeeds, and its result.
 
-        left: the addresses. Those that fail are removed. note: receives each failure, and may raise.
+        Addresses that fail are removed from `left`. Once a node has refused, addresses that are silent get
+        only `silence_s` to connect.
         """
-        waiting = list(left)
-        calls: dict[asyncio.Future[T], str] = {}
-        try:
-            while waiting or calls:
-                if waiting:
-                    address = waiting.pop(0)
-                    calls[asyncio.ensure_future(attempt(address))] = address
-                await asyncio.wait(
-                    calls, timeout=HEDGE_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
-                )
-                for call in [call for call in calls if call.done()]:
-                    address = calls.pop(call)
-                    try:
-                        return address, call.result()
-                    except TransportError as failure:
-                        left.remove(address)
-                        await note(address, failure)
-        finally:
-            for call in calls:
-                if not call.cancel() and not call.cancelled():
-                    call.exception()  # or asyncio logs that it was never retrieved
-        return None
+        overdue_at = system.monotonic() + self.silence_s
+
+        def note(address: str, failure: TransportError) -> None:
+            self._note_failure(failures, address, failure, timeout_s)
+
+        def gives_up(silent: Collection[str]) -> bool:
+            is_overdue = failures.has_refusal and system.monotonic() >= overdue_at
+            if not (is_overdue and all(map(self._links.is_connecting, silent))):
+                return False
+            for address in silent:
+                self._findings.clusters[address] = None
+                note(address, _timed_out(self.silence_s))
+            return True
+
+        return await Hedge(left, attempt, note).first(min(timeout_s, self.timeout_s), gives_up)
 
     def _headers(self) -> Metadata:
         """With one endpoint there is no choice."""
@@ -278,19 +355,13 @@ class Connection(Admin):
     async def _ask_each(
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
-        failures, outside = Failures(), []
-
-        async def note(address: str, failure: TransportError) -> None:
-            if _is_outside_majority(failure):
-                outside.append(address)
-            else:
-                await self._note_failed_query(failures, address, failure, timeout_s)
-
-        attempt = partial(self._attempt, method, request, timeout_s)
-        found = await self._first(list(self.endpoints), partial(attempt, self._headers()), note)
-        if found is None and outside:
+        failures, attempt = Failures(), partial(self._attempt, method, request, timeout_s)
+        found = await self._first(
+            list(self.endpoints), partial(attempt, self._headers()), failures, timeout_s
+        )
+        if found is None and failures.outside_majority:
             self._no_majority_at = system.monotonic()
-            found = await self._first(outside, partial(attempt, ()), note)
+            found = await self._first(failures.outside_majority, partial(attempt, ()), failures, timeout_s)
         if found is None:
             raise failures.error(method.name)
         self._prefer(found[0])
@@ -300,72 +371,47 @@ class Connection(Admin):
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         failures = Failures()
-        outside: list[str] = []
 
-        async def note(address: str, _: TransportError) -> None:
-            why = self._explained(address, "accepts no connection")
-            failures.add_silence(address, why, await self._channels.diagnose(address))
+        async def connect(address: str) -> Link:
+            await self._look_up(address)
+            return await self._connect(address, min(timeout_s, self.timeout_s))
 
-        for left, headers in ((list(self.endpoints), self._headers()), (outside, ())):
-            while found := await self._first(left, self._connect, note):
+        for left, headers in ((list(self.endpoints), self._headers()), (failures.outside_majority, ())):
+            while found := await self._first(left, connect, failures, timeout_s):
                 address = found[0]
                 left.remove(address)
+                if not self._is_for_one_node:
+                    await self.check_endpoints()
                 try:
                     answer = await self._attempt(method, request, timeout_s, headers, address)
                 except TransportError as failure:
-                    if failure.lacks_method:
-                        failures.too_old.append(address)
-                    elif headers and _is_outside_majority(failure):
-                        outside.append(address)
-                    elif (refusal := failure.node_error) is not None and _lacks_quorum(refusal):
-                        failures.add_refusal(refusal)
-                    elif failure.was_sent:
+                    if failure.was_sent and not failure.lacks_method and not _lacks_quorum(failure):
                         raise error_of(failure, address, is_write=True, trusts_status=True) from None
-                    else:
-                        await note(address, failure)
+                    self._note_failure(failures, address, failure, timeout_s)
                 else:
                     self._prefer(address)
                     return answer
         raise failures.error(method.name)
 
     async def _look_up(self, address: str) -> None:
-        """Waits for the name server, so that a slow one does not use up the short time of a query."""
-        await self._channels.lookups.wait_for(address, self.timeout_s + ENDPOINT_TIMEOUT_S)
-
-    async def _connect(self, address: str, limit_s: float | None = None) -> None:
-        """Connects first, so that a call has all of its time for the answer. Raises TransportError."""
-        await self._look_up(address)
-        try:
-            async with asyncio.timeout(limit_s):
-                await self._channels.channel(address).connect()
-                await self._check_origin(address)
-        except TimeoutError:
-            raise _timed_out() from None
-        except TransportError as failure:
-            if isinstance(failure.cause, TimeoutError):
-                raise _timed_out() from None
-            failure.was_sent = False
-            raise
-
-    async def _check_origin(self, address: str) -> None:
-        proxy = self._proxy
-        if proxy.origin is None or address in proxy.trusted:
-            return
-        welcome = await self._welcome(address)
-        if _Origin(welcome.cluster_id, welcome.incarnation) != proxy.origin:
-            raise TransportError(StatusCode.UNAVAILABLE, f"another cluster, {welcome.cluster_id!r}, is there")
-        proxy.trusted.add(address)
+        """Waits for the name server, so that a slow one does not use up the time of a call."""
+        await self._links.lookups.wait_for(address, self.timeout_s + SILENCE_S)
 
     def _explained(self, address: str, why: str) -> str:
         """Behind a proxy, a node that does not answer may well be running."""
-        is_behind_proxy = self._proxy.origin is not None and address not in self._proxy.trusted
+        nodes, is_local = self._findings.nodes, any(each.startswith("unix:") for each in self._given)
+        is_behind_proxy = address in nodes and nodes.isdisjoint(self._given) and not is_local
         return f"{why}. {NEEDS_DIRECT}" if is_behind_proxy else why
 
-    async def _note_failed_query(
+    def _note_failure(
         self, failures: Failures, address: str, failure: TransportError, timeout_s: float
     ) -> None:
-        """Raises the node's error if other endpoints would refuse the query too."""
-        if failure.lacks_method:
+        """Notes an attempt that had no effect. Raises a refusal that other endpoints would repeat."""
+        if isinstance(failure, ConnectError) and (failure.why or failure.tls_problem):
+            failures.add_silence(address, self._explained(address, failure.why), failure.tls_problem)
+        elif _is_outside_majority(failure):
+            failures.outside_majority.append(address)
+        elif failure.lacks_method:
             failures.too_old.append(address)
         elif (refusal := failure.node_error) is not None:
             failures.add_refusal(refusal)
@@ -378,9 +424,7 @@ class Connection(Admin):
             failures.add_silence(address, self._explained(address, why))
         else:
             why = f"did not answer: {failure.details or failure.status.name}"
-            failures.add_silence(
-                address, self._explained(address, why), await self._channels.diagnose(address)
-            )
+            failures.add_silence(address, self._explained(address, why))
 
 
 def _is_outside_majority(failure: TransportError) -> bool:
@@ -388,10 +432,15 @@ def _is_outside_majority(failure: TransportError) -> bool:
     return failure.node_error is not None and failure.node_error.field == wire.MAJORITY_METADATA
 
 
-def _lacks_quorum(refusal: HoldfastError) -> bool:
+def _lacks_quorum(failure: TransportError) -> bool:
     """Whether the change has had no effect for lack of a leader, which another node may reach."""
-    return refusal.reason is Reason.NO_QUORUM and refusal.outcome is Outcome.REFUSED
+    refusal = failure.node_error
+    return refusal is not None and refusal.reason is Reason.NO_QUORUM and refusal.outcome is Outcome.REFUSED
 
 
-def _timed_out() -> TransportError:
-    return TransportError(StatusCode.DEADLINE_EXCEEDED, "no connection in time", was_sent=False)
+def _timed_out(limit_s: float) -> ConnectError:
+    return _unusable(f"did not answer within {limit_s:g} s")
+
+
+def _unusable(why: str) -> ConnectError:
+    return ConnectError(TransportError(StatusCode.UNAVAILABLE, why), why=why)

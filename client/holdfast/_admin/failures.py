@@ -44,9 +44,15 @@ class Failures:
     def __init__(self) -> None:
         self._refused: HoldfastError | None = None
         self.too_old: list[str] = []
+        self.outside_majority: list[str] = []
         self._silent: dict[str, str] = {}  # address -> why
         self._denials: dict[str, HoldfastError] = {}  # of proxies, by address
         self._with_tls_problem: set[str] = set()
+
+    @property
+    def has_refusal(self) -> bool:
+        """Whether a node has answered, so that there is more to report than silence."""
+        return self._refused is not None or bool(self.too_old or self.outside_majority)
 
     def add_refusal(self, refusal: HoldfastError) -> None:
         """Notes a node's refusal of a query. Raises it if other endpoints would refuse too."""

@@ -63,6 +63,10 @@ class Change(Method[Request, Response]):
     """A method that changes something, unless its request is a dry run."""
 
 
+class DeduplicatedChange(Change[Request, Response]):
+    """A change whose repetition has no further effect, even if the first attempt arrives last."""
+
+
 class Admin(ABC):
     """`await admin.get_plan(GetPlanRequest(id=7))`. The proto files describe each method."""
 
@@ -128,11 +132,11 @@ class Admin(ABC):
     end_restore = Change(backup.EndRestoreRequest, backup.EndRestoreResponse)
 
     mirrors_follow = Change(mirrors.MirrorsFollowRequest, mirrors.MirrorsFollowResponse)
-    mirrors_apply = Change(mirrors.MirrorsApplyRequest, mirrors.MirrorsApplyResponse)
+    mirrors_apply = DeduplicatedChange(mirrors.MirrorsApplyRequest, mirrors.MirrorsApplyResponse)
     mirrors_status = Query(mirrors.MirrorsStatusRequest, mirrors.MirrorsStatusResponse)
     mirrors_promote = Change(mirrors.MirrorsPromoteRequest, mirrors.MirrorsPromoteResponse)
     mirrors_set_successor = Change(mirrors.MirrorsSetSuccessorRequest, mirrors.MirrorsSetSuccessorResponse)
-    mirrors_renew = Change(mirrors.MirrorsRenewRequest, mirrors.MirrorsRenewResponse)
+    mirrors_renew = DeduplicatedChange(mirrors.MirrorsRenewRequest, mirrors.MirrorsRenewResponse)
 
     get_recovery_plan = Query(recovery.GetRecoveryPlanRequest, recovery.GetRecoveryPlanResponse)
     apply_recovery = Change(recovery.ApplyRecoveryRequest, recovery.ApplyRecoveryResponse)
@@ -142,7 +146,7 @@ class Admin(ABC):
     rollouts_list = Query(rollouts.RolloutsListRequest, rollouts.RolloutsListResponse)
     rollouts_change = Change(rollouts.RolloutsChangeRequest, rollouts.RolloutsChangeResponse)
     rollouts_survey = Query(rollouts.RolloutsSurveyRequest, rollouts.RolloutsSurveyResponse)
-    rollouts_step = Change(rollouts.RolloutsStepRequest, rollouts.RolloutsStepResponse)
+    rollouts_step = DeduplicatedChange(rollouts.RolloutsStepRequest, rollouts.RolloutsStepResponse)
 
     get_status = Query(cluster.GetStatusRequest, cluster.GetStatusResponse)
     list_jobs = Query(cluster.ListJobsRequest, cluster.ListJobsResponse)

@@ -21,10 +21,13 @@ async def poll(
     read: Callable[[], Awaitable[Found]],
     has_ended: Callable[[Found], bool],
     on_outage: Callable[[HoldfastError], None] = lambda _: None,
+    *,
+    timeout_s: float = 0.0,
 ) -> Found:
     """Repeats a query until `has_ended` is true of its answer. That function may also show the progress.
 
-    Raises HoldfastError if the query is refused for good, or has failed for UNANSWERED_S_MAX.
+    Raises HoldfastError if the query is refused for good, or has failed for UNANSWERED_S_MAX or the
+    caller's `timeout_s`, whichever is longer.
     on_outage: gets the first of each series of failures.
     """
     answered_at, is_outage = system.monotonic(), False
@@ -34,7 +37,7 @@ async def poll(
         except HoldfastError as problem:
             # A handshake also fails while a node restarts.
             may_pass = retry.may_pass(problem.reason) or isinstance(problem, HandshakeError)
-            if not may_pass or system.monotonic() - answered_at > UNANSWERED_S_MAX:
+            if not may_pass or system.monotonic() - answered_at > max(UNANSWERED_S_MAX, timeout_s):
                 raise
             if not is_outage:
                 on_outage(problem)

@@ -9,7 +9,6 @@ import asyncio
 
 from holdfast._admin.connection import Connection
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.recovery_pb2 import GetRecoveryPlanRequest, RecoveryPlan
 from holdfast.v1.types_pb2 import Replica
 
@@ -24,7 +23,7 @@ async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
     if not plan.id or plan.unfinished:
         return plan
     planner = admin.endpoints[0]
-    answering = await asyncio.gather(*(_answers(admin, planner, node) for node in plan.lost))
+    answering = await asyncio.gather(*(_answers(admin, node) for node in plan.lost))
     for node, answers in zip(plan.lost, answering, strict=True):
         if answers:
             raise error(
@@ -36,16 +35,18 @@ async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
     return plan
 
 
-async def _answers(admin: Connection, planner: str, node: Replica) -> bool:
-    """Another node, or another cluster, may have taken its address."""
+async def _answers(admin: Connection, node: Replica) -> bool:
+    """Another node, or another cluster, may have taken its address.
+
+    Its incarnation does not count: it differs if the other side of a partition was recovered already.
+    """
     if not node.address:
         return False
-    request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED)
     try:
-        answer = await admin.at(node.address).list_replicas(request)
+        found = await admin.identify(node.address, admin.silence_s)
     except HoldfastError as problem:  # with other permissions, it is there but does not say who it is
         return problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
-    if answer.node != node.node:
+    if found is None or found.node not in (0, node.node):
         return False
-    maps = [await admin.at(address).get_map(pb.GetMapRequest()) for address in (planner, node.address)]
-    return maps[0].cluster_id == maps[1].cluster_id
+    own = admin.pin.cluster
+    return own is None or found.origin.cluster_id == own.origin.cluster_id

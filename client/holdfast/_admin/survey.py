@@ -45,7 +45,7 @@ async def overview(admin: Connection, *, with_disks: bool = False, directly: boo
         mapped, (known, warnings) = await asyncio.gather(
             admin.get_map(pb.GetMapRequest()), nodes(admin, with_disks=with_disks)
         )
-        own = await replicas(admin, (node for node in known if not node.expected))
+        own = await replicas(admin, (node for node in known if not node.expected), is_prompt=not directly)
         shards = wire.shard_map(mapped.map)
         group = shard_of(mapped.placement) if mapped.placement.replicas else None
         found = Overview(
@@ -108,10 +108,19 @@ async def _own_states(admin: Connection) -> dict[int, pb.Node]:
     return {n.id: pb.Node(disk=n.disk, runs=n.runs if n.HasField("runs") else None) for n in found}
 
 
+def timeout_for(admin: Connection, node: pb.Node) -> float:
+    """A node that the cluster reports as down gets only a short time to show that it is not."""
+    return admin.timeout_s if node.state == node.STATE_UP else admin.silence_s
+
+
 async def replicas(
-    admin: Connection, asked: Iterable[pb.Node] | None = None, groups: Iterable[int] = ()
-) -> Replicas:
-    """The replicas of these groups on these nodes. Default: all groups, and all nodes that have joined."""
+    admin: Connection, asked: Iterable[pb.Node] | None = None, groups: Iterable[int] = (), *,
+    is_prompt: bool = False,
+) -> Replicas:  # fmt: skip
+    """The replicas of these groups on these nodes. Default: all groups, and all nodes that have joined.
+
+    is_prompt: the caller can do without a silent node, so even one that is up gets only a short time.
+    """
     if asked is None:
         asked = (node for node in (await nodes(admin))[0] if not node.expected)
     request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, groups=groups)
@@ -119,8 +128,9 @@ async def replicas(
     async def ask(node: pb.Node) -> pb.ListReplicasResponse | str:
         if not node.address:
             return "has no known address"
+        timeout_s = admin.silence_s if is_prompt else timeout_for(admin, node)
         try:
-            answer = await admin.at(node.address).list_replicas(request)
+            answer = await admin.at(node.address).list_replicas(request, timeout_s=timeout_s)
         except HoldfastError as problem:
             return why_unanswered(problem)
         if node.address in admin.routes and answer.node != node.id:  # a proxy has chosen another node

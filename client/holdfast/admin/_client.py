@@ -11,7 +11,8 @@ from dataclasses import asdict
 from typing import Final, Literal, Self, TypeVar
 
 from holdfast._admin import older_nodes, polling
-from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
+from holdfast._admin.clients import pinned
+from holdfast._admin.connection import SILENCE_S, Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._connect import Connecting, Settings, check_settings, open_client
@@ -44,6 +45,9 @@ class AdminClient:
 
     Methods raise the errors of `holdfast.errors`. A change is never sent again once it may have been applied:
     after an UnknownOutcomeError, check the state before you retry. A shard is named by its `Shard.group`.
+
+    The client follows a cluster that replaces its own, but a change or a wait that was meant for the old
+    cluster fails with ConditionFailedError.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -108,16 +112,18 @@ class AdminClient:
         request = pb.CreateNamespaceRequest(
             namespace=wanted, shards=count, cuts=starts, shard_per_node=not count
         )
+        cluster = self._connection
         try:
             found = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as problem:
-            existing = await self.get_namespace(name) if problem.field == "namespace.name" else None
+            listed = await self._namespaces(cluster) if problem.field == "namespace.name" else []
+            existing = next((each for each in listed if each.name == name), None)
             if existing is None:  # there are too many namespaces, or it was deleted concurrently
                 raise
             if not exist_ok:
                 raise invalid("name", f"{problem.message}: pass exist_ok=True to accept that") from None
             check_serves(found := existing, wanted)
-        await self._wait_for_nodes(name, exists=True)
+        await self._wait_for_nodes(cluster, name, exists=True)
         return found
 
     async def get_namespace(self, name: str) -> Namespace | None:
@@ -127,7 +133,10 @@ class AdminClient:
 
     async def list_namespaces(self) -> list[Namespace]:
         """Those on which the user has a permission, by name."""
-        answer = await self._call(Admin.list_namespaces, pb.ListNamespacesRequest())
+        return await self._namespaces(None)
+
+    async def _namespaces(self, cluster: Connection | None) -> list[Namespace]:
+        answer = await self._call(Admin.list_namespaces, pb.ListNamespacesRequest(), cluster)
         return sorted(map(namespace_of, answer.namespaces), key=lambda each: each.name)
 
     async def change_namespace(
@@ -153,21 +162,23 @@ class AdminClient:
     async def delete_namespace(self, name: str) -> None:
         """Deletes a namespace with all its keys, for good. A refusal names what still needs it."""
         request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name, dry_run=True)
-        if not (await self._call(Admin.delete_namespace, request)).knows_jobs:
+        cluster = self._connection
+        if not (await self._call(Admin.delete_namespace, request, cluster)).knows_jobs:
             opening = open_client(self._settings._replace(namespace=name), wait=True)
-            await older_nodes.check_jobs(Connecting(opening), name)
+            await older_nodes.check_jobs(pinned(Connecting(opening), cluster.pin), name)
         request.dry_run = False
-        await self._call(Admin.delete_namespace, request)
-        await self._wait_for_nodes(name, exists=False)
+        await self._call(Admin.delete_namespace, request, cluster)
+        await self._wait_for_nodes(cluster, name, exists=False)
 
     async def _configure(
         self, method: Method[_Configure, _Configured], request: _Configure,
         asked: pb.Namespace | pb.SetNamespaceRequest,
     ) -> Namespace:  # fmt: skip
         """An older node skips the settings that it does not know. A dry run shows that in time."""
+        cluster = self._connection
         for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):  # the second only if the leader has just changed
             request.dry_run = outcome is Outcome.REFUSED
-            answer = await self._call(method, request)
+            answer = await self._call(method, request, cluster)
             ignored = older_nodes.ignored(asked, answer.namespace)
             if ignored := ignored or older_nodes.ignored_shards(request, answer):
                 why = (
@@ -246,7 +257,7 @@ class AdminClient:
             ConditionFailedError: it was cancelled, and the shards are unchanged.
             DeadlineError: no end was seen within `timeout_s`. That stops nothing. Default: no limit.
         """
-        ended = await self._ended(plan, seconds(timeout_s, "timeout_s"))
+        ended = await self._ended(self._connection, plan, seconds(timeout_s, "timeout_s"))
         if ended.phase != "done":
             why = ended.progress or "no reason given"
             raise error(
@@ -265,23 +276,30 @@ class AdminClient:
             pb.CancelPlanRequest(id=id_of(plan, "plan", "id")),
             seconds(timeout_s, "timeout_s"),
         )
+        cluster = self._connection
         await self._call(Admin.cancel_plan, request)
         try:
-            ended = await self._ended(plan, timeout_s)
+            ended = await self._ended(cluster, plan, timeout_s)
         except HoldfastError as problem:  # a refusal would claim that the request had no effect
             raise error(problem.reason, problem.message, outcome=Outcome.UNKNOWN) from None
         if ended.phase != "cancelled":
             raise error(Reason.CONDITION_FAILED, f"plan {plan} is done: it was too late to cancel it")
         return ended
 
-    async def _ended(self, plan: int, timeout_s: float | None) -> Plan:
+    async def _ended(self, cluster: Connection, plan: int, timeout_s: float | None) -> Plan:
+        request = pb.GetPlanRequest(id=id_of(plan, "plan", "id"))
+
         async def read() -> Plan | None:
-            return None if self._home.is_closed else await self.get_plan(plan)
+            if self._home.is_closed:
+                return None
+            return plan_of((await self._call(Admin.get_plan, request, cluster)).plan)
 
         self._home.check()
         try:
             async with asyncio.timeout(timeout_s) as limit:
-                found = await polling.poll(read, lambda found: found is None or found.has_ended)
+                found = await polling.poll(
+                    read, lambda found: found is None or found.has_ended, timeout_s=timeout_s or 0.0
+                )
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -305,15 +323,22 @@ class AdminClient:
     def __repr__(self) -> str:
         return f"<AdminClient of {','.join(self._connection.endpoints)}>"
 
-    async def _call(self, method: Method[Request, Response], request: Request) -> Response:
-        """Retries what was refused for a reason that passes, such as an election, until the timeout."""
+    async def _call(
+        self, method: Method[Request, Response], request: Request, cluster: Connection | None = None
+    ) -> Response:
+        """Retries what was refused for a reason that passes, such as an election, until the timeout.
+
+        cluster: the connection with which a method of several steps began. Only a single query may move to
+            a cluster that has replaced it.
+        """
         self._home.check()
         is_change, timeout_s = method.changes(request), self._connection.timeout_s
+        cluster = cluster or (self._connection if is_change else None)
 
-        async def send(_address: str, _left_s: float) -> Response:
-            # Each attempt has its full time: a change that is cut short would have an unknown outcome.
+        async def send(_address: str, left_s: float) -> Response:
+            self._follow(cluster)
             try:
-                return await self._attempt(method, request)
+                return await self._attempt(self._connection, method, request, max(left_s, SILENCE_S))
             except HoldfastError as problem:
                 if self._home.is_closed and problem.reason is Reason.STOPPED:
                     raise error(Reason.STOPPED, "the client was closed", outcome=problem.outcome) from None
@@ -324,14 +349,29 @@ class AdminClient:
 
         return await call_any(endpoints, send, _POLICY, timeout_s, is_write=is_change)
 
-    async def _attempt(self, method: Method[Request, Response], request: Request) -> Response:
-        connection = self._connection
+    def _follow(self, cluster: Connection | None) -> None:
+        """Moves to a cluster that has replaced the client's. Raises if the call must stay in `cluster`."""
+        self._connection = self._connection.successor() or self._connection
+        if cluster is not None and cluster is not self._connection:
+            old, new = cluster.pin.cluster, self._connection.pin.cluster
+            raise error(
+                Reason.CONDITION_FAILED,
+                f"this call was meant for {old and old.origin}, which has been replaced by"
+                f" {new and new.origin}. Call again if it is meant for the new cluster too",
+            )
+
+    async def _attempt(
+        self, connection: Connection, method: Method[Request, Response], request: Request, left_s: float
+    ) -> Response:
+        query_s = min(left_s, connection.timeout_s)
         try:
-            # A change goes to one node only. A query finds one that still answers, however long ago the last
-            # call was: a frozen node or a forgotten connection would leave the outcome unknown.
             if method.changes(request):
-                await self._learn(await connection.get_map(pb.GetMapRequest(namespace=DEFAULT_NAMESPACE)))
-            answer = await connection.call(method, request)
+                # A change goes to one node only. A query finds one that still answers, however long ago the
+                # last call was: a frozen node or a forgotten connection would leave the outcome unknown.
+                await self._learn(connection, await connection.get_map(pb.GetMapRequest(), timeout_s=query_s))
+                # It has its full time, because a change that is cut short has an unknown outcome.
+                return await connection.call(method, request)
+            answer = await connection.call(method, request, timeout_s=query_s)
             if isinstance(answer, pb.ListNamespacesResponse) and answer.warning:
                 raise error(Reason.NO_QUORUM, answer.warning)  # the node's own copy may lack namespaces
         except NoQuorumError:  # perhaps only this node is cut off
@@ -339,28 +379,37 @@ class AdminClient:
             raise
         return answer
 
-    async def _learn(self, known: pb.GetMapResponse) -> None:
+    async def _learn(self, connection: Connection, known: pb.GetMapResponse) -> None:
         """Adds the nodes of the map to the endpoints."""
         if not self._settings.addresses[0].startswith("unix:"):  # other nodes do not accept its user
             groups = known.placement, *known.map.shards
             nodes = {each.node: each.address for shard in groups for each in shard.replicas if each.address}
-            await self._connection.note_nodes(nodes)
-            self._connection.endpoints = list(dict.fromkeys([*self._connection.endpoints, *nodes.values()]))
+            await connection.note_nodes(nodes)
+            connection.endpoints = list(dict.fromkeys([*connection.endpoints, *nodes.values()]))
 
-    async def _wait_for_nodes(self, name: str, *, exists: bool) -> None:
+    async def _wait_for_nodes(self, cluster: Connection, name: str, *, exists: bool) -> None:
         """Nodes learn of a new or deleted namespace a moment later, and a client may ask any of them.
 
-        The change is stored by now, so a node that fails or stays behind is no error.
+        The change is stored by now, so a node that fails, is silent or stays behind is no error.
         """
 
-        async def wait_for(node: Node) -> None:
-            at_node, request = self._connection.at(node.address), pb.GetMapRequest(namespace=name)
-            while not self._home.is_closed and bool((await at_node.get_map(request)).map.shards) != exists:  # noqa: ASYNC110 - it polls a node
+        async def has_it(node: Connection) -> bool:
+            try:
+                known = await node.get_map(pb.GetMapRequest(namespace=name), timeout_s=cluster.silence_s)
+            except HoldfastError as problem:
+                if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+                    raise
+                return False
+            return bool(known.map.shards)
+
+        async def wait_for(node: pb.Node) -> None:
+            while not self._home.is_closed and await has_it(cluster.at(node.address)) != exists:  # noqa: ASYNC110 - it polls a node
                 await asyncio.sleep(MAP_POLL_S)
 
         with suppress(HoldfastError, TimeoutError):
-            async with asyncio.timeout(max(self._connection.timeout_s, ENDPOINT_TIMEOUT_S)):
-                nodes = [node for node in await self.list_nodes() if node.is_up]
+            async with asyncio.timeout(max(cluster.timeout_s, SILENCE_S)):
+                listed = await self._call(Admin.list_nodes, pb.ListNodesRequest(), cluster)
+                nodes = [node for node in listed.nodes if node.state == node.STATE_UP]
                 await asyncio.gather(*map(wait_for, nodes), return_exceptions=True)
 
 
@@ -401,7 +450,7 @@ async def open_admin(given: Settings) -> AdminClient:
     """Waits until a node has answered, and learns the others from it."""
     client = AdminClient(given)
     try:
-        await client._learn(await client._call(Admin.get_map, pb.GetMapRequest()))
+        await client._learn(client._connection, await client._call(Admin.get_map, pb.GetMapRequest()))
     except BaseException as problem:
         await client.aclose()
         if isinstance(problem, UnreachableError):

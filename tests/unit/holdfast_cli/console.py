@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 from holdfast._connect import Connecting
 from holdfast.testing import FakeClient
 from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
+from holdfast.v1.cache_pb2_grpc import CacheServicer, add_CacheServicer_to_server
 from holdfast.v1.cluster_pb2_grpc import add_ClusterServicer_to_server
 from holdfast.v1.placement_pb2_grpc import PlacementServicer, add_PlacementServicer_to_server
 from holdfast_cli.app import root
@@ -95,12 +96,21 @@ class ScriptedPlacement(PlacementServicer):
         return placement_pb2.TransferLeaderResponse(leader=request.to_node or 2)
 
 
+class _Welcoming(CacheServicer):
+    """Tells each new connection that this is a node of the cluster "test"."""
+
+    def Stream(self, requests, context):  # noqa: N802 gRPC's names
+        next(requests, None)
+        yield cache_pb2.StreamResponse(welcome={"cluster_id": "test", "incarnation": 7})
+
+
 @contextmanager
 def serving(service: ScriptedPlacement, address: str = "127.0.0.1:0") -> Iterator[str]:
     """Serves on a loopback port, by default a free one, and yields the address."""
     with ThreadPoolExecutor(2) as threads:
         server = grpc.server(threads)
         add_PlacementServicer_to_server(service, server)
+        add_CacheServicer_to_server(_Welcoming(), server)
         if hasattr(service, "GetStatus"):
             add_ClusterServicer_to_server(service, server)
         port = server.add_insecure_port(address)

@@ -79,9 +79,9 @@ def _check_is_source(ours: Namespace, *, force: bool) -> None:
 async def _at_source(clusters: Clusters, ours: Namespace) -> Deleted:
     here = clusters.here(ours.name)
     for name in _queues(ours):  # first, or the mirror would set its lease again
-        await here.client.changes.drop(name, discard=True, timeout_s=STEP_S)
+        await here.client.changes.drop(name, discard=True, timeout_s=here.at_least(STEP_S))
     if ours.mirror.role == Role.ROLE_LEASED:
-        await here.set_successor("", timeout_s=STEP_S)
+        await here.set_successor("", timeout_s=here.at_least(STEP_S))
     clusters.note(
         f"{ours.name} accepts writes, and has no mirror. The copy keeps its keys, and its job stops: run"
         f" `holdfast mirror delete {ours.name}` there too"
@@ -128,20 +128,20 @@ async def _release(clusters: Clusters, source: Side, ours: Namespace, stored: St
             f" mirror promote {name} --planned` here, or give it up with `promote --force` at the source"
         )
     await clusters.jobs.change(job, paused=True)  # or it would renew the fence
-    await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", STEP_S)
+    await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", source.at_least(STEP_S))
     found = await source.describe()
     role = found.mirror.role if found and found.mirror.peer == settings.successor else None
     if role == Role.ROLE_SUPERSEDED or (role == Role.ROLE_LEASED and ours.mirror.role == Role.ROLE_PROMOTED):
-        await source.set_successor(settings.successor, timeout_s=STEP_S)
+        await source.set_successor(settings.successor, timeout_s=source.at_least(STEP_S))
         clusters.note(
             f"the old primary refuses writes, and keeps its queue for `mirror reverse`. To use it apart"
             f" from this one, run `holdfast mirror promote {name} --force` there"
         )
         return False
     if role == Role.ROLE_LEASED:
-        await source.set_successor("", timeout_s=STEP_S)
+        await source.set_successor("", timeout_s=source.at_least(STEP_S))
     if not consumer_in(found, settings):
         return False
-    await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)
+    await source.client.changes.drop(settings.consumer, discard=True, timeout_s=source.at_least(STEP_S))
     clusters.note(f"the source no longer queues changes for {name} here, nor waits for it")
     return True

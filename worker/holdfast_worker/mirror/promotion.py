@@ -232,13 +232,15 @@ async def _wait_until_stored(mirror: Mirror) -> None:
 async def _fence(mirror: Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
-    await mirror.source.set_successor(mirror.stored.settings.successor, timeout_s=FENCE_S)
+    await mirror.source.set_successor(
+        mirror.stored.settings.successor, timeout_s=mirror.source.at_least(FENCE_S)
+    )
 
 
 async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
     here, stored = mirror.here, mirror.stored
     if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
-        await here.set_successor("", timeout_s=FENCE_S)
+        await here.set_successor("", timeout_s=here.at_least(FENCE_S))
         return
     if stored and mirror.source and not mirror.is_fenced:
         with suppress(HoldfastError):
@@ -246,7 +248,9 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
     wait_ms = stored.settings.fence_after_ms if stored and not mirror.is_fenced else 0
     request = MirrorsPromoteRequest(namespace=mirror.name, incomplete=force, wait_ms=wait_ms)
     try:
-        status = await here.admin.mirrors_promote(request, timeout_s=PROMOTE_S + 2 * wait_ms / 1000)
+        status = await here.admin.mirrors_promote(
+            request, timeout_s=here.at_least(PROMOTE_S) + 2 * wait_ms / 1000
+        )
     except HoldfastError as problem:
         advice = "It may refuse writes until you run this command again"
         raise UnfinishedError(

@@ -219,9 +219,13 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, asked: Asked, save: Save
         earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
         for each in pair.theirs.consumers:
             if each.name == pair.consumer or each == earlier:
-                await source.client.changes.drop(each.name, discard=True, timeout_s=STEP_S)
+                await source.client.changes.drop(each.name, discard=True, timeout_s=source.at_least(STEP_S))
     consumer = await source.client.changes.create(
-        pair.consumer, copies=True, starts_over=True, bytes_max=asked.queue_bytes, timeout_s=STEP_S
+        pair.consumer,
+        copies=True,
+        starts_over=True,
+        bytes_max=asked.queue_bytes,
+        timeout_s=source.at_least(STEP_S),
     )
     await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
 
@@ -233,7 +237,7 @@ async def _follow(
         namespace=pair.here.namespace, peer=pair.source.peer, incarnation=pair.source.incarnation,
         consumer_id=consumer_id, overwrite=overwrite, dry_run=dry_run, **pair.layout,
     )  # fmt: skip
-    await pair.here.admin.mirrors_follow(request, timeout_s=STEP_S)
+    await pair.here.admin.mirrors_follow(request, timeout_s=pair.here.at_least(STEP_S))
 
 
 async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
@@ -244,7 +248,7 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
         wanted.ClearField(field)
     wanted.leases &= here.can_have_leases
     request = CreateNamespaceRequest(namespace=wanted, cuts=await source.cuts())
-    await here.admin.create_namespace(request, timeout_s=STEP_S)
+    await here.admin.create_namespace(request, timeout_s=here.at_least(STEP_S))
     try:
         for access in (await source.admin.get_access(GetAccessRequest())).namespaces:
             if access.name == here.namespace:
@@ -259,7 +263,7 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
     """Stops the writes here, and saves what the copy will replace."""
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
-        await here.set_successor(pair.source.peer, timeout_s=STEP_S)
+        await here.set_successor(pair.source.peer, timeout_s=here.at_least(STEP_S))
     elif lag_s(await here.status()) is None:
         clusters.note(f"{name}: no value is saved, because an incomplete copy cannot be read")
         return
@@ -268,7 +272,7 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
     consumer = old.name if old and followed == (here.incarnation, old.id) else None
     await save(here, pair.source, consumer, ours.keys)
     if old:
-        await here.client.changes.drop(old.name, discard=True, timeout_s=STEP_S)
+        await here.client.changes.drop(old.name, discard=True, timeout_s=here.at_least(STEP_S))
 
 
 def _destination(stored: Stored | None, asked: Asked) -> str:

@@ -66,6 +66,10 @@ class Side:
         """Another namespace, over the same connections."""
         return Side(client_of(self.client, namespace))
 
+    def at_least(self, seconds: float) -> float:
+        """Returns the timeout for a slow step. The user's timeout can extend it, but not shorten it."""
+        return max(seconds, self.client.timeout_s)
+
     def is_same_cluster(self, other: Side) -> bool:
         """Two clusters may have the same name."""
         return (self.cluster_id, self.incarnation) == (other.cluster_id, other.incarnation)
@@ -101,7 +105,7 @@ class Side:
     async def status(self) -> mirrors_pb2.MirrorsStatusResponse:
         """Its role, and how complete each of its shards is."""
         request = mirrors_pb2.MirrorsStatusRequest(namespace=self.namespace)
-        return await self.admin.mirrors_status(request, timeout_s=STATUS_S)
+        return await self.admin.mirrors_status(request, timeout_s=self.at_least(STATUS_S))
 
     async def set_successor(self, peer: str, *, silence_ms: int = 0, timeout_s: float | None = None) -> None:
         """It refuses writes in favour of `peer`, now or after this silence. No peer lifts that."""

@@ -41,7 +41,7 @@ async def positions(source: Side) -> tuple[tuple[str, int], ...]:
 
 
 async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str:
-    deadline, first = time.monotonic() + STORE_S, None
+    deadline, first = time.monotonic() + source.at_least(STORE_S), None
     while True:
         queued = await _first_page(source, consumer, refused=False)
         refused = (await _first_page(source, consumer, refused=True)).changes

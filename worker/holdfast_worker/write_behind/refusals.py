@@ -33,7 +33,7 @@ async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
 
     The job is paused first: a try that is under way could still store a write, or set it aside again.
     """
-    async with tracker.at_rest(job, RELEASE_S) as before:
+    async with tracker.at_rest(job, max(RELEASE_S, tracker.client.timeout_s)) as before:
         if before.holder:
             raise ProcedureError(f"job {job.path} is still running, so nothing was discarded: try again")
         count = await _discard(tracker, job, keys)

@@ -192,7 +192,7 @@ async def _delete_all(client: Client, plan: Plan) -> bool:
     note("deleting the keys of the bench")
     try:
         for prefix in plan.prefixes:
-            await client.delete_range(prefix=prefix, timeout_s=DELETE_S)
+            await client.delete_range(prefix=prefix, timeout_s=max(DELETE_S, client.timeout_s))
     except BaseException as problem:
         why = explain(problem) if isinstance(problem, HoldfastError) else "interrupted"
         commands = "; ".join(_delete_command(plan, prefix) for prefix in plan.prefixes)

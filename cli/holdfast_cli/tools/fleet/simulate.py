@@ -196,7 +196,7 @@ async def simulate(
     is_quiet: once the devices are running, it prints no statistics.
     """
     await create_namespace(options, namespace)
-    async with open_client(options, namespace) as client:
+    async with open_client(options, namespace, follows=True) as client:
         async for found in client.devices.list(plan.prefix):
             if found.labels.get("simulated") != "yes" and found.name.removeprefix(plan.prefix).isdecimal():
                 raise CommandError(f"{found.name!r} is not a simulated device: choose another --prefix")

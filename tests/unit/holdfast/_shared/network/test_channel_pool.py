@@ -7,6 +7,7 @@ import holdfast
 import pytest
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.transport_error import TransportError
+from holdfast._shared.protocol import wire
 
 from tests.unit.holdfast import scripted_node
 
@@ -58,7 +59,7 @@ async def interrupted_session(endpoints, passes):
 async def interrupted_admin(endpoints, passes):
     connection = Connection.to(endpoints, 30)
     for address in endpoints:
-        await connection._connect(address)
+        await connection.identify(address, 30)
     return await interrupted(connection.close(), passes)
 
 
@@ -97,7 +98,8 @@ def test_a_task_that_has_handled_a_cancellation_can_close_a_client_with_an_open_
 
     async def scenario():
         async with scripted_node.ScriptedCluster() as cluster, Connection.to(cluster.endpoints, 30) as admin:
-            call = admin._channels.open_watch(cluster.endpoints[0])
+            link = await admin._links.open(cluster.endpoints[0])
+            call = link.channel.stream(wire.WATCH, ())
             await call.write(b"")
             asyncio.current_task().cancel()
             with pytest.raises(asyncio.CancelledError):

@@ -53,7 +53,7 @@ def test_proxy_variables_do_not_divert_the_traffic(proxy):
             async with holdfast.connect(cluster.endpoints, timeout_s=5) as client:
                 await client.put("k", "v")
             async with Connection.to(f"http://{cluster.endpoints[0]}", 5.0) as calls:
-                await calls._connect(cluster.endpoints[0])
+                assert await calls.identify(cluster.endpoints[0], 5.0)
 
     asyncio.run(run())
     with pytest.raises(BlockingIOError):

@@ -48,7 +48,10 @@ class Peer:
                 events = peer.receive_data(data)
                 writer.write(peer.data_to_send())
                 for event in events:
-                    if isinstance(event, h2.events.StreamEnded):
+                    if isinstance(event, h2.events.DataReceived) and b"an administrator" in event.data:
+                        status(StatusCode.UNIMPLEMENTED, "it has no sessions")(peer, writer, event.stream_id)
+                        writer.write(peer.data_to_send())
+                    elif isinstance(event, h2.events.StreamEnded):
                         self.requests += 1
                         self.was_called.set()
                         self.react(peer, writer, event.stream_id)

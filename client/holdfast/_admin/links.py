@@ -1,0 +1,210 @@
+"""Connects to addresses, and asks on each new connection which cluster is there.
+
+Invariant: a link is a single network connection and never reconnects, so its identity holds for all its
+calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from grpc import StatusCode
+
+from holdfast._admin.identity import Identity, identify
+from holdfast._shared import system
+from holdfast._shared.network.api_token import ApiToken
+from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.lookups import Lookups
+from holdfast._shared.network.python_channel import Patience, PythonChannel
+from holdfast._shared.network.transport_error import TransportError
+
+REDIAL_S: Final = 2.0
+"""An attempt to connect that takes longer gets a rival, which a proxy may send to a healthier node."""
+PING_S: Final = 15.0  # on a slow link, a ping waits behind the pages of a backup
+_DRAIN_S: Final = 86_400.0  # calls on a replaced link end by their own timeouts
+
+
+class ConnectError(TransportError):
+    """An address cannot be used, and has received no request.
+
+    Attributes:
+        why: if set, it explains the failure, and follows the address in a sentence.
+        tls_problem: if set, why TLS has prevented the connection.
+    """
+
+    def __init__(self, failure: TransportError, *, why: str = "", tls_problem: str = "") -> None:
+        super().__init__(
+            failure.status, failure.details, trailers=failure.trailers, cause=failure.cause, was_sent=False
+        )
+        self.why = why
+        self.tls_problem = tls_problem
+
+
+class Link(NamedTuple):
+    """A connection to a node.
+
+    Attributes:
+        key: names the channel in the pool.
+        channel: it fails its calls once the connection has ended.
+        credentials: those with which it was opened.
+        opened_at: by the monotonic clock.
+        identity: None if the node has not said which cluster it belongs to.
+        refusal: why it has not.
+    """
+
+    key: str
+    channel: PythonChannel
+    credentials: Credentials | None
+    opened_at: float
+    identity: Identity | None = None
+    refusal: TransportError | None = None
+
+    async def is_open(self) -> bool:
+        try:
+            await self.channel.connect()
+        except TransportError:
+            return False
+        return True
+
+
+class Links:
+    """The links of a `Connection` and its copies, at most one to each address.
+
+    Attributes:
+        connect_s: how long the fastest link took to open, which shows how far away the cluster is.
+    """
+
+    def __init__(
+        self,
+        timeout_s: float,
+        credentials: Callable[[], Credentials] | None,
+        token: ApiToken,
+        *,
+        identifies: bool,
+    ) -> None:
+        self.connect_s: float | None = None
+        self._timeout_s = max(timeout_s, REDIAL_S)
+        self._credentials = credentials
+        self._token = token
+        self._identifies = identifies
+        patience = Patience(connect_s=self._timeout_s, ping_s=max(timeout_s, PING_S))
+        self._pool = ChannelPool(_channel, patience, credentials)
+        self.lookups = self._pool.lookups
+        self._numbers = itertools.count()
+        self._links: dict[str, Link] = {}
+        self._dials: dict[str, asyncio.Task[Link | ConnectError]] = {}
+        self._is_closed = False
+
+    def is_connecting(self, address: str) -> bool:
+        return address in self._dials
+
+    async def open(self, address: str) -> Link:
+        """Returns the link to an address. Raises ConnectError.
+
+        It waits as long as the address is silent. If the caller gives up, the attempt continues for later
+        callers.
+        """
+        if (link := self._links.get(address)) is not None:
+            if await self._is_reusable(link):
+                return link
+            self._pool.drain(self._links.pop(address).key, _DRAIN_S)
+        while not self._is_closed:
+            if address not in self._dials:
+                self._dials[address] = asyncio.create_task(self._dial(address))
+            dial = self._dials[address]
+            await asyncio.wait([dial])
+            if dial.cancelled():
+                break
+            if isinstance(result := dial.result(), Link):
+                return result
+            if not isinstance(result.cause, TimeoutError):
+                raise result
+        raise ConnectError(TransportError(StatusCode.UNAVAILABLE, "the client is closed"))
+
+    async def _is_reusable(self, link: Link) -> bool:
+        """A node that has refused to name its cluster is asked again after a while."""
+        if link.refusal is not None and system.monotonic() > link.opened_at + REDIAL_S:
+            return False
+        credentials = self._credentials() if self._credentials else None
+        return link.credentials is credentials and await link.is_open()
+
+    async def _dial(self, address: str) -> Link | ConnectError:
+        """The first attempt gets the whole timeout, because the network may just be slow."""
+        attempts = [asyncio.create_task(self._attempt(address))]
+        started = list(attempts)
+        try:
+            while True:
+                await asyncio.wait(attempts, timeout=REDIAL_S, return_when=asyncio.FIRST_COMPLETED)
+                if ended := next((attempt for attempt in attempts if attempt.done()), None):
+                    started.remove(ended)
+                    if isinstance(result := ended.result(), Link):
+                        self._links[address] = result
+                    return result
+                if len(attempts) > 1:
+                    attempts.pop().cancel()
+                attempts.append(asyncio.create_task(self._attempt(address)))
+                started.append(attempts[-1])
+        finally:
+            for attempt in started:
+                if not attempt.cancel() and not attempt.cancelled():
+                    self._discard(attempt.result())
+            try:
+                await asyncio.gather(*started, return_exceptions=True)
+            finally:
+                del self._dials[address]
+
+    def _discard(self, result: Link | ConnectError) -> None:
+        if isinstance(result, Link):
+            self._pool.drain(result.key, 0.0)
+
+    async def _attempt(self, address: str) -> Link | ConnectError:
+        key, began = f"{next(self._numbers)} {address}", system.monotonic()
+        credentials = self._credentials() if self._credentials else None
+        channel: PythonChannel = self._pool.channel(key)
+        link = None
+        try:
+            await channel.connect()
+            channel.may_connect = False
+            took_s = system.monotonic() - began
+            self.connect_s = took_s if self.connect_s is None else min(self.connect_s, took_s)
+            identity, refusal = await self._identify(address, channel)
+            link = Link(key, channel, credentials, system.monotonic(), identity, refusal)
+        except TransportError as failure:
+            return ConnectError(failure, tls_problem=await self._pool.diagnose(key))
+        finally:
+            if link is None:
+                self._pool.drain(key, 0.0)
+        return link
+
+    async def _identify(
+        self, address: str, channel: PythonChannel
+    ) -> tuple[Identity | None, TransportError | None]:
+        """Returns the identity or the refusal. Raises TransportError if the peer gives neither."""
+        if not self._identifies:
+            return None, None
+        try:
+            return await identify(channel, self._token.metadata()), None
+        except TransportError as failure:
+            if failure.node_error or failure.lacks_method or failure.proxy_denial(address):
+                return None, failure
+            raise
+
+    async def close(self) -> None:
+        """Closes all links and ends their calls, even if it is cancelled."""
+        self._is_closed, self._links = True, {}
+        dials = list(self._dials.values())
+        for dial in dials:
+            dial.cancel()
+        await self._pool.close()
+        await asyncio.gather(*dials, return_exceptions=True)
+
+
+def _channel(
+    key: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+) -> PythonChannel:
+    """The pool keeps one channel for each key, and an address may need several."""
+    return PythonChannel(key.partition(" ")[2], credentials, lookups, patience)
