@@ -43,21 +43,42 @@ def without_localhost(hosts: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _ask(server: str, host: str) -> tuple[str, ...]:
-    """Asks the name server at IP or IP:PORT, in place of the system's. Blocks. Raises socket.gaierror."""
+    """Asks the name server at HOST or HOST:PORT, in place of the system's. Blocks. Raises socket.gaierror.
+
+    Some servers refuse or ignore one type of query, so the addresses of either type are enough.
+    """
     import dns.exception
     import dns.resolver
 
     resolver = dns.resolver.Resolver(configure=False)
     try:
         where = urlsplit(f"//{server}")
-        resolver.port, resolver.nameservers = where.port or 53, [where.hostname or ""]
-        return tuple(resolver.resolve_name(host).addresses())
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        raise socket.gaierror(socket.EAI_NONAME, f"the name server {server} does not know it") from None
-    except (dns.exception.DNSException, ValueError) as problem:
-        raise socket.gaierror(
-            socket.EAI_FAIL, f"the name server {server} cannot be asked: {problem}"
-        ) from None
+        ipv4_first = sorted(_system_addresses(where.hostname or ""), key=lambda ip: ":" in ip)
+        resolver.port, resolver.nameservers = where.port or 53, ipv4_first
+    except (OSError, ValueError) as error:
+        raise socket.gaierror(socket.EAI_FAIL, f"the name server {server} cannot be asked: {error}") from None
+    addresses: list[str] = []
+    failure = (socket.EAI_NONAME, f"the name server {server} does not know it")
+    for record_type in ("A", "AAAA"):
+        try:
+            answer = resolver.resolve(host, record_type, lifetime=SLOW_S / 2 if addresses else None)
+            addresses += (record.to_text() for record in answer)
+        except dns.resolver.NXDOMAIN:
+            break
+        except dns.resolver.NoAnswer:
+            continue
+        except dns.exception.DNSException as error:
+            failure = socket.EAI_FAIL, f"the name server {server} cannot be asked: {error}"
+    if not addresses:
+        raise socket.gaierror(*failure)
+    return tuple(addresses)
+
+
+def _system_addresses(host: str) -> tuple[str, ...]:
+    """Asks the system for the addresses of a host. Blocks. Raises OSError or UnicodeError."""
+    with fork_locks.new_lock():
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return tuple(dict.fromkeys(str(info[4][0]) for info in found))
 
 
 class _Name:
@@ -88,12 +109,7 @@ class _Name:
     def _look_up(self, lookup: Future[None]) -> None:
         trouble = ""
         try:
-            if self._server:
-                self.addresses = _ask(self._server, self._host)
-            else:
-                with fork_locks.new_lock():
-                    found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
-                self.addresses = tuple(dict.fromkeys(str(info[4][0]) for info in found))
+            self.addresses = _ask(self._server, self._host) if self._server else _system_addresses(self._host)
         except UnicodeError:
             self.failure = socket.EAI_NONAME, "not a valid name"
         except OSError as problem:

@@ -8,6 +8,7 @@ import ssl
 from datetime import UTC, datetime
 
 import dns.message
+import dns.rcode
 import dns.rrset
 import grpc
 import h2.config
@@ -296,7 +297,10 @@ def test_a_connection_that_was_answered_in_time_survives_a_busy_loop():
         assert runner.run(calls_to(Busy(streams_max=1), "x" * 9, timeout_s=None)) == [b"x"] * 9
 
 
-def test_the_name_server_of_an_endpoint_is_asked():
+@pytest.mark.parametrize(
+    ("server", "for_ipv6"), [("127.0.0.1", "NOERROR"), ("localhost", "REFUSED"), ("127.0.0.1", "silence")]
+)
+def test_the_name_server_of_an_endpoint_is_asked(server, for_ipv6):
     """Releases that used grpcio asked it. The system's does not know the name."""
 
     class NameServer(asyncio.DatagramProtocol):
@@ -307,6 +311,10 @@ def test_the_name_server_of_an_endpoint_is_asked():
             answer = dns.message.make_response(dns.message.from_wire(data))
             if answer.question[0].rdtype == dns.rdatatype.A:
                 answer.answer.append(dns.rrset.from_text("cache.invalid.", 1, "IN", "A", "127.0.0.1"))
+            elif for_ipv6 == "silence":
+                return
+            else:
+                answer.set_rcode(dns.rcode.from_text(for_ipv6))
             self.transport.sendto(answer.to_wire(), sender)
 
     async def count_connections():
@@ -316,7 +324,7 @@ def test_the_name_server_of_an_endpoint_is_asked():
         ports = names.get_extra_info("sockname")[1], node.sockets[0].getsockname()[1]
         async with node:
             with pytest.raises(holdfast.HoldfastError):
-                await holdfast.connect("dns://127.0.0.1:{}/cache.invalid:{}".format(*ports), timeout_s=1.5)
+                await holdfast.connect("dns://{}:{}/cache.invalid:{}".format(server, *ports), timeout_s=1.5)
         names.close()
         return len(accepted)
 
