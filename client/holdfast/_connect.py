@@ -106,8 +106,8 @@ def connect(
     Without `async with`, write `client = await holdfast.connect(...)` and close the client with `aclose`.
 
     Args:
-        endpoints: HOST:PORT of one or more nodes, separated by commas or as a list. One reachable node is
-            enough: the client learns the others from it. Default: the environment variable
+        endpoints: HOST:PORT of one or more nodes, separated by commas or white space, or as a list. One
+            reachable node is enough: the client learns the others from it. Default: the environment variable
             HOLDFAST_ENDPOINTS; if it is not set, 127.0.0.1:7400.
         namespace: the namespace of all operations of this client.
         level: the default level of reads; any but BOUNDED.

@@ -161,7 +161,9 @@ class WatchRelay:
             return False
         present = self._point_of(first, watch)
         for part in self._parts:
-            if part.point and other_origin("", part.point.incarnation, "", present.incarnation):
+            if part.point and other_origin(
+                part.point.cluster_id, part.point.incarnation, present.cluster_id, present.incarnation
+            ):
                 if not watch.or_snapshot:
                     raise error(Reason.COMPACTED, "the cluster was created again: start a new watch")
                 part.point = None

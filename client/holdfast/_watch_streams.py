@@ -37,6 +37,7 @@ from holdfast._watch_relay import WatchRelay, add_unknown
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard
+from holdfast.token import other_origin
 from holdfast.types import WatchPoint
 from holdfast.units import EVERYWHERE
 from holdfast.watch import Watch, WatchPart
@@ -103,7 +104,7 @@ class WatchSubscriptions:
                 return
             self._session.refresh_map()
             after = retry.BACKOFF_MS_MAX / 1000
-            self._loop.call_later(after, self._retry_create_parts, watch, whole, attempts + 1)
+            self._loop.call_later(after, self._retry_create_parts, watch, whole, attempts, self._loop.time())
             return
         if whole is not None:
             watch.parts.remove(whole)
@@ -114,9 +115,10 @@ class WatchSubscriptions:
             for part in parts:
                 self._subscribe(part)
 
-    def _retry_create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int) -> None:
+    def _retry_create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int, since: float) -> None:
+        """Counts the attempt only if a node has answered. Silence does not show a missing namespace."""
         if not watch.over and (whole is None or whole in watch.parts):
-            self._create_parts(watch, whole, attempts)
+            self._create_parts(watch, whole, attempts + self._session.has_map_since(since))
 
     def _first_parts(self, watch: Watch, keys: KeyRange, group: int) -> list[WatchPart]:
         """The parts of a new watch in one shard, starting at the points that the caller gave."""
@@ -205,7 +207,9 @@ class WatchSubscriptions:
             found, token = response.point, self._session.token
             incarnation = found.incarnation or token.incarnation
             point = WatchPoint(found.group, found.revision, b"", b"", token.cluster_id, incarnation)
-            if part.point is not None and part.point.incarnation not in (0, incarnation):
+            if part.point is not None and other_origin(
+                part.point.cluster_id, part.point.incarnation, token.cluster_id, incarnation
+            ):
                 part.point = None  # the node has sent a snapshot: the cluster was created again
         if watch.shows_events and (response.events or response.caught_up):
             self._add_to_seen(stream, part, response)

@@ -106,6 +106,10 @@ class NearSession(Session):
                 self._hot_until[key] = elapsed_ms() + HOT_MS
         return super().on_answers(stream, answers)
 
+    def _follow(self, welcome: Any) -> None:
+        super()._follow(welcome)
+        self._forget(_ALL)
+
     def _forget(self, key: bytes) -> None:
         if key == _ALL:
             self.entries.clear()

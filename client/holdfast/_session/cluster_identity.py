@@ -1,83 +1,131 @@
-"""Recognises nodes of another cluster, a cluster that was replaced by another, and a new incarnation.
+"""Remembers which cluster answers at each address, so that the session can apply `_shared/following.py`.
 
-A new cluster at the same addresses has none of the data that the session has seen and written. So its nodes
-are rejected one by one. Once a majority of the nodes belongs to another cluster, the old one cannot return by
-itself. Calls then fail immediately with an explanation, instead of retrying until their deadline.
-
-A cluster that was created again under its old name is a new incarnation. The session follows it.
-
-Behind a tunnel or a load balancer, the addresses of the map may always have led to another cluster. So what
-answers there counts only if an endpoint leads to another cluster too.
+See docs/design/client-session.md#which-cluster-a-client-belongs-to.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Sequence
+from typing import Any
 
-from holdfast.errors import ClientUnusableError, Reason, error
+from google.protobuf.message import DecodeError
+from grpc import StatusCode
+
+from holdfast._session.streams.stream_pool import StreamPool
+from holdfast._shared.following import Origin, cluster_to_follow
+from holdfast._shared.link.link import within_running_time
+from holdfast._shared.network.channel_pool import BytesStream
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.network.transport_error import TransportError
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.token import FIRST_INCARNATION, Token, other_origin
 
 
+def origin_of(welcome: Any) -> Origin:
+    """Returns the cluster that a welcome names. Nodes of release 0.1.0 name no incarnation."""
+    return Origin(welcome.cluster_id, welcome.incarnation or FIRST_INCARNATION)
+
+
+def token_mismatch(token: Token, origin: Origin, address: str) -> HoldfastError | None:
+    """Returns the error for a node of another cluster than the token's, or None if the two fit."""
+    if token.cluster_id and token.cluster_id != origin.cluster_id:
+        message = (
+            f"the node at {address} belongs to cluster {origin.cluster_id!r},"
+            f" but the session's token to cluster {token.cluster_id!r}"
+        )
+        return error(Reason.BAD_TOKEN, message)
+    if other := other_origin(token.cluster_id, token.incarnation, *origin):
+        return error(Reason.BAD_TOKEN, f"the session's token is from {other}")
+    return None
+
+
+async def check_peer(
+    stream: BytesStream, hello: bytes, own: Origin, address: str, streams: StreamPool
+) -> None:
+    """Raises TransportError unless a node of the session's cluster answers the hello."""
+    await stream.write(hello)
+    try:
+        first = await within_running_time(streams.welcome_s(address), stream.read())
+        found = None if first is EOF else origin_of(wire.StreamResponse.FromString(first).welcome)
+    except TimeoutError:
+        streams.record_missed_welcome(address)
+        raise TransportError(StatusCode.UNAVAILABLE, "no welcome in time") from None
+    except DecodeError:
+        found = None
+    if found != own:
+        why = f"the node there belongs to {found}, not to {own}" if found else "it has sent no welcome"
+        raise TransportError(StatusCode.UNAVAILABLE, why)
+
+
 class ClusterIdentity:
-    """Which cluster a session belongs to, and which addresses belong to another one now."""
+    """The result of the latest attempt to connect to each address. `learned` is always those of the map."""
 
     def __init__(self) -> None:
         self.endpoints: Sequence[str] = ()
-        # By address, of rejected nodes. Cleared when a node of ours answers.
-        self._others: dict[str, str] = {}
-        self._incarnations: dict[str, int] = {}
+        self._found: dict[str, Origin | None] = {}  # None means that the attempt failed
+        self._served: set[str] = set()  # the addresses that have ever led to the session's cluster
+        self._rejecting: set[str] = set()
+        self._lost_at = 0.0
 
-    def check(self, token: Token, cluster_id: str, address: str, incarnation: int = 0) -> None:
-        """Raises HoldfastError (refused) if the node at `address` does not fit the token."""
-        if token.cluster_id and token.cluster_id != cluster_id:
-            self._others[address] = cluster_id
-            message = (
-                f"the node at {address} belongs to cluster {cluster_id!r},"
-                f" but the session's token to cluster {token.cluster_id!r}"
-            )
-            raise error(Reason.BAD_TOKEN, message)
-        incarnation = incarnation or FIRST_INCARNATION  # release 0.1.0 names none
-        if origin := other_origin(token.cluster_id, token.incarnation, cluster_id, incarnation):
-            self._incarnations[address] = incarnation
-            raise error(Reason.BAD_TOKEN, f"the session's token is from {origin}")
-        token.cluster_id, token.incarnation = cluster_id, incarnation
-        self._others.clear()
-        self._incarnations.clear()
+    def record_welcome(self, address: str, origin: Origin, *, is_own: bool) -> None:
+        self._found[address] = origin
+        self._rejecting.discard(address)
+        if is_own:
+            self._served.add(address)
+        else:
+            self._served.discard(address)
 
-    def is_behind_proxy(self, nodes: Mapping[int, str]) -> bool:
+    def record_failure(self, address: str, *, was_rejected: bool) -> None:
+        self._found[address] = None
+        self._rejecting.discard(address)
+        if was_rejected:
+            self._rejecting.add(address)
+
+    def record_loss(self, now: float) -> None:
+        """Records the end of a connection that was in use.
+
+        Nothing dials a failed node while no call needs it, so such a node may be back and counts as untried.
+        """
+        self._lost_at = now
+        for address in self._served:
+            self._found.pop(address, None)
+
+    def forget(self) -> None:
+        """Starts over, because the session has moved to another cluster."""
+        self._found.clear()
+        self._served.clear()
+        self._rejecting.clear()
+
+    def is_own(self, address: str, own: Origin) -> bool:
+        """Whether the address counts for the session's cluster, as one that was not tried does."""
+        return self._found.get(address, own) == own
+
+    def is_behind_proxy(self, learned: Collection[str]) -> bool:
         """Whether no endpoint is the address of a node."""
-        return bool(self.endpoints) and set(self.endpoints).isdisjoint(nodes.values())
+        return bool(self.endpoints) and set(self.endpoints).isdisjoint(learned)
 
-    def _may_be_replaced(self, nodes: Mapping[int, str]) -> bool:
-        rejected = self._others.keys() | self._incarnations.keys()
-        return not (self.is_behind_proxy(nodes) and rejected.isdisjoint(self.endpoints))
+    def trusts_rejection(self, address: str) -> bool:
+        """Whether a node that rejects the client's credentials speaks for the session's cluster.
 
-    def is_successor(self, token: Token, address: str, nodes: Mapping[int, str]) -> bool:
-        """Whether the rejected node at `address` is of an incarnation that has replaced the token's.
-
-        Incarnations are numbered by the wall clock. So a lower one counts only if most nodes have it: the
-        clock was wrong. Otherwise it is a node that was left running.
+        It names no cluster, and at a learned address it may belong to any.
         """
-        found = self._incarnations.get(address)
-        if found is None or address in self._others or not self._may_be_replaced(nodes):
-            return False
-        alike = sum(self._incarnations.get(other) == found for other in nodes.values())
-        return found > token.incarnation or 2 * alike > len(nodes)
+        return address in self._served or not self._rejecting.isdisjoint(self.endpoints)
 
-    def replacement_error(
-        self, token: Token, nodes: Callable[[], Mapping[int, str]]
-    ) -> ClientUnusableError | None:
-        """The error for all calls if another cluster answers at the addresses of most nodes; otherwise
-        None.
-        """
-        if not self._others or not self._may_be_replaced(nodes()):
-            return None
-        addresses = set(nodes().values())
-        others = sorted(addresses & self._others.keys())
-        if 2 * len(others) <= len(addresses):
-            return None
-        message = (
-            f"cluster {token.cluster_id!r} was replaced by {self._others[others[0]]!r}"
-            f" at {', '.join(others)}: make a new client to use that one"
+    def addresses_to_check(self, own: Origin, learned: Collection[str]) -> list[str]:
+        """Returns the addresses whose answers could show that the session is with the wrong cluster."""
+        if any(self._found.get(address) not in (own, None) for address in self.endpoints):
+            return [*self.endpoints, *learned]
+        unknown = [each for each in self.endpoints if each not in learned and each not in self._served]
+        return unknown if 2 * len(unknown) > len(self.endpoints) else []
+
+    def replacement(
+        self, own: Origin, learned: Collection[str], now: float, *, is_connected: bool
+    ) -> Origin | None:
+        """Returns the cluster that has replaced the session's, if there is one."""
+        return cluster_to_follow(
+            own,
+            [self._found.get(address, own) for address in dict.fromkeys(self.endpoints)],
+            [self._found.get(address, own) for address in learned],
+            silent_s=0.0 if is_connected else now - self._lost_at,
         )
-        return ClientUnusableError(Reason.STOPPED, message)

@@ -6,16 +6,18 @@ A failed request changes nothing. The next operation that needs a newer map star
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol
 
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared.network.channels import Channels
-from holdfast._shared.network.transport_error import describe
+from holdfast._shared.network.transport_error import TransportError, describe
 from holdfast.shardmap import ShardMap
 
-GET_MAP_S: Final = 1.0
+GET_MAP_S: Final = 1.0  # doubles after each request without an answer, up to the maximum
+GET_MAP_S_MAX: Final = 8.0
 DISCOVER_S: Final = 0.05  # between two requests for a map that has a newly seen group
 
 
@@ -42,6 +44,9 @@ class MapRefresh:
         self._loop = asyncio.get_running_loop()
         self._is_asking = False
         self._discover_at = 0.0
+        self._timeout_s = GET_MAP_S
+        self.answered_at = -math.inf
+        """When a node last sent its map, or refused to."""
 
     def ask(self, address: str = "") -> None:
         """Asks the node at `address`, or any connected one, unless a request is in progress."""
@@ -62,10 +67,15 @@ class MapRefresh:
             if not ready:
                 self._streams.retry_endpoints()  # a node's welcome has the map too
                 return
-            timeout_s = GET_MAP_S + self._streams.connect_s()
+            timeout_s = self._timeout_s + self._streams.connect_s()
             _, newer = await self._channels.get_map(address or random.choice(ready).address, timeout_s)
+            self._timeout_s = GET_MAP_S
             self._listener.learn_map(newer)
         except Exception as exc:  # noqa: BLE001 - a failed request changes nothing
+            if isinstance(exc, TransportError) and exc.node_error is not None:
+                self.answered_at = self._loop.time()
+            else:
+                self._timeout_s = min(2 * self._timeout_s, GET_MAP_S_MAX)
             self._listener.note_connection_failure(f"map: {describe(exc)}")
         finally:
             self._is_asking = False

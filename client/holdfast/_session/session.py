@@ -30,7 +30,7 @@ from holdfast._process import fork_guard
 from holdfast._session import unary
 from holdfast._session.call import LINEARIZABLE, SESSION, WRITE, Answer, Call, Deadlines, Frame, HedgedRead
 from holdfast._session.claims import Span
-from holdfast._session.cluster_identity import ClusterIdentity
+from holdfast._session.cluster_identity import ClusterIdentity, check_peer, origin_of, token_mismatch
 from holdfast._session.connection_failures import ConnectionFailures
 from holdfast._session.forwarded_writes import ForwardedWrites
 from holdfast._session.map_refresh import MapRefresh
@@ -41,9 +41,11 @@ from holdfast._session.session_log import LOGGER, SessionLog
 from holdfast._session.streams.stream import NodeStream
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared import retry, system
+from holdfast._shared.following import Origin
 from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
+from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms, wall_ahead_ms
@@ -61,6 +63,8 @@ T = TypeVar("T")
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
 FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
 MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a handshake each time
+CHECK_PAUSE_S_MIN: Final = 0.1  # between two rounds of `_check_addresses`; doubles up to the maximum
+CHECK_PAUSE_S_MAX: Final = 2.0
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
 POLICY_VALID_S: Final = 60.0
 PACED_SHARE: Final = 0.2
@@ -105,9 +109,11 @@ class Session:
         self.seen = Seen(token or Token())
         self.router = Router(int.from_bytes(self.id[:4]))
         self.channels = channels or Channels()
+        self.channels.check_peer = self._check_peer
         self.closed = False
         self.tracer = _tracer()
         self._identity = ClusterIdentity()
+        self._address_checks: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         self._sequence = 0
         self._writes: dict[int, Call] = {}  # unfinished, by sequence
@@ -138,6 +144,11 @@ class Session:
     def token(self) -> Token:
         """That of the session's own answers. It also names the cluster and its incarnation."""
         return self.seen.token
+
+    @property
+    def origin(self) -> Origin:
+        """The cluster that the session belongs to, once it has connected."""
+        return Origin(self.token.cluster_id, self.token.incarnation)
 
     # ---- life cycle ----
 
@@ -340,7 +351,14 @@ class Session:
 
     def _route_without_shard(self, call: Call) -> None:
         """Before the first connection the call just waits."""
-        if self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
+        if self.has_connected and not self.has_map_since(call.started):
+            waited_s = self._loop.time() - call.started  # only a node can tell that the namespace is missing
+            self.refresh_map()
+            if not self.streams.ready():
+                self.streams.connect(self.router.unconnected(self.map.shards, self._loop.time()))
+            pause_s = min(max(waited_s, retry.BACKOFF_MS_MIN / 1000), retry.BACKOFF_MS_MAX / 1000)
+            self._retry_queue.add(call, pause_s, has_hint=False)
+        elif self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
             call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the permission may be new
             self.refresh_map()
             self._retry_queue.add(call, retry.BACKOFF_MS_MAX / 1000, has_hint=False)
@@ -491,10 +509,6 @@ class Session:
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
         call.attempts += 1
-        replaced = self._identity.replacement_error
-        if not self.streams.ready() and (gone := replaced(self.token, self.router.nodes)):
-            self._fail(call, gone)
-            return
         now = self._loop.time()
         has_waited = now - call.started > PACED_SHARE * (call.deadline - call.started)
         if call.paced and has_waited and retry.is_of_limit(failure) and not call.in_doubt:
@@ -551,8 +565,13 @@ class Session:
         if not self.closed:
             self._map_refresh.ask()
 
+    def has_map_since(self, moment: float) -> bool:
+        """Whether a node has answered a request for the map since then."""
+        return self._map_refresh.answered_at >= moment
+
     def learn_map(self, newer: ShardMap) -> None:
         """Takes over a map that a node has sent, unless the known one is newer."""
+        self._map_refresh.answered_at = self._loop.time()
         fresh = self.router.learn_map(newer, self._loop.time())
         self.log.new_map(self.router.map, fresh)
         self._map_changed(fresh)
@@ -595,7 +614,7 @@ class Session:
             return not self.streams.ready() and bool(self._failures.latest)
         now = self._loop.time()
         nodes = {replica.node for replica in shard.replicas}
-        if self.router.forwarders and self._identity.is_behind_proxy(self.router.nodes()):
+        if self.router.forwarders and self._identity.is_behind_proxy(self.router.nodes().values()):
             nodes &= self.router.reached  # the others may be well
         failed = sum(self.router.has_failed(node, now - within_s, now) for node in nodes)
         return 2 * failed > len(shard.replicas)
@@ -606,7 +625,7 @@ class Session:
         shard = self.map.group(group)
         for replica in shard.replicas if shard else ():
             self.streams.dial(replica.node, replica.address)
-        if shard is None or self._identity.is_behind_proxy(self.router.nodes()):
+        if shard is None or self._identity.is_behind_proxy(self.router.nodes().values()):
             for address in self.streams.endpoints:
                 self.streams.open(address)
         for stream in self.streams.ready():
@@ -637,13 +656,10 @@ class Session:
         self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
     ) -> bool:
         """Renews a lease by a unary call, which waits for no stream. False: the lease has ended."""
-        request = wire.renewal(namespace, key, revision, ttl_ms)
+        request, seen = wire.renewal(namespace, key, revision, ttl_ms), self.seen
         is_ours, token = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
-        if (token.cluster_id, token.incarnation) != (self.token.cluster_id, self.token.incarnation):
-            origin = f"cluster {token.cluster_id!r}, incarnation {token.incarnation}"
-            raise error(Reason.STOPPED, f"the answer is from {origin}")  # its revisions are not ours
         for entry in token.entries:
-            self.seen.add(entry)
+            seen.add(entry)  # not `self.seen`, which may be of another cluster by now
         return is_ours
 
     # ---- events of streams (StreamListener) ----
@@ -658,16 +674,19 @@ class Session:
 
     def on_welcome(self, stream: NodeStream, welcome: Any) -> None:
         """Learns the cluster's id, the map and the groups' clocks, then sends the calls that waited."""
-        try:
-            self._identity.check(self.token, welcome.cluster_id, stream.address, welcome.incarnation)
-        except HoldfastError as wrong:
-            if not self.has_connected:
-                self._failures.not_connected(stream.address, str(wrong), wrong)
-            elif self.streams.ready() == [stream]:  # no node of the session's own incarnation answers
-                self._follow_incarnation(stream.address, welcome)
-            raise
+        origin = origin_of(welcome)
+        mismatch = token_mismatch(self.token, origin, stream.address)
+        self._identity.record_welcome(stream.address, origin, is_own=mismatch is None)
+        if mismatch is not None:
+            stream.ready, stream.is_foreign = False, True
+            if self.has_connected:
+                self._on_other_cluster(stream, welcome)
+            else:
+                self._failures.not_connected(stream.address, str(mismatch), mismatch)
+            raise mismatch
         if not (self.has_connected or welcome.map.shards or welcome.restricted):
             raise ConnectionError("the node has no shard map yet")
+        self.token.cluster_id, self.token.incarnation = origin
         self.streams.add_ready(stream)
         self._any_message.set()
         self.log.connected(stream.node, stream.address)
@@ -685,6 +704,7 @@ class Session:
         else:
             waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
+        self._start_address_checks()
 
     def stop_awaiting(self, stream: NodeStream) -> None:
         """Lets other nodes take the calls that wait for the stream."""
@@ -701,28 +721,6 @@ class Session:
                 found[each.namespace] = (*found.get(each.namespace, ()), each.prefix)
             self.has_queues, self._stored, self._stored_epoch = True, found, stored.epoch
 
-    def _follow_incarnation(self, address: str, welcome: Any) -> None:
-        """Starts over if the cluster was created again. It would not recognise a retried write."""
-        if not self._identity.is_successor(self.token, address, self.router.nodes()):
-            return
-        why = f"cluster {welcome.cluster_id!r} was created again, as incarnation {welcome.incarnation}"
-        why += " (a restore or a recovery): earlier writes may be lost"
-        self.log.new_session(why)
-        for call in list(self._writes.values()):
-            call.not_after = 0  # it is of a clock that no longer exists
-            if call.in_doubt or call.frame is not None:
-                self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
-        self.id = system.random_bytes(16)
-        self.seen = Seen(Token(welcome.cluster_id, incarnation=welcome.incarnation))
-        self._group_clocks = GroupClocks(wall_ahead_ms())
-        self.has_queues, self._stored, self._stored_epoch = False, {}, 0
-        if welcome.HasField("stored"):
-            self.on_stored(welcome.stored)
-        self.router.forget_map()
-        self.learn_map(wire.shard_map(welcome.map))
-        for stream in self.streams.by_address.values():
-            stream.abandon(why)  # it has sent the old id
-
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that waited for the welcome to other nodes."""
         if stream.node not in self.router.ready:  # at another address
@@ -735,6 +733,7 @@ class Session:
     def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that the node did not receive to other nodes. This counts as no failed attempt."""
         self.streams.remove(stream)
+        self._identity.record_loss(self._loop.time())
         if not stream.is_retired:
             self.log.leaving(stream.node, stream.address, len(unsent))
         self._route_all(unsent)
@@ -747,11 +746,19 @@ class Session:
         was_used = self.streams.remove(stream)
         if self.closed:
             return
-        if not stream.was_welcomed:
+        if stream.is_foreign:
+            if self.has_connected and not self._identity.is_own(stream.address, self.origin):
+                self.log.not_connected(stream.address, why)
+        elif not stream.was_welcomed:
+            self._identity.record_failure(stream.address, was_rejected=stream.rejection is not None)
+            if not self._identity.trusts_rejection(stream.address):
+                stream.rejection = None
             self._failures.note_denial(stream.address, stream.proxy_denial)
             self._failures.not_connected(stream.address, why, stream.rejection)
-        elif was_used:
-            self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
+        else:
+            self._identity.record_loss(self._loop.time())
+            if was_used:
+                self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
         cause = why if stream.was_welcomed else f"{why} ({stream.address} cannot be reached)"
         denial = self._failures.denial() if stream.proxy_denial and not self.streams.ready() else None
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
@@ -767,7 +774,7 @@ class Session:
         """Adds the answers to the token, and learns the group's time and leader."""
         entry, node = wire.token_entry(answers.token), answers.node
         group = entry[2]
-        if group:
+        if group and not stream.is_foreign:
             self.seen.add(entry)
             now_ms, level = elapsed_ms(), answers.level
             if stamp_ms := answers.stamp_ms:
@@ -836,6 +843,65 @@ class Session:
             ranges = {EVERYWHERE}  # the map that has routed them may have had other places
         token = self.seen.token_for(span_of(namespace, places) for places in ranges)
         return wire.token_bytes(token), answered_below
+
+    # ---- other clusters ----
+
+    async def _check_peer(self, address: str, stream: BytesStream) -> None:
+        """Checks a new connection for unary calls and watches. Raises TransportError."""
+        await check_peer(stream, wire.hello(self.id, self._name), self.origin, address, self.streams)
+
+    def _on_other_cluster(self, stream: NodeStream, welcome: Any) -> None:
+        """Follows the cluster at the stream's address if it has replaced the session's."""
+        if stream.address not in self.streams.endpoints:
+            return
+        learned, is_connected = self.router.nodes().values(), bool(self.streams.ready())
+        new = self._identity.replacement(self.origin, learned, self._loop.time(), is_connected=is_connected)
+        if new == origin_of(welcome):
+            self._follow(welcome)
+        else:
+            self.channels.drain(stream.address)  # a load balancer may choose another node next time
+            self._start_address_checks()
+
+    def _start_address_checks(self) -> None:
+        if self._address_checks is None or self._address_checks.done():
+            self._address_checks = self.spawn(self._check_addresses())
+
+    async def _check_addresses(self) -> None:
+        """Dials addresses that no call needs, for as long as the endpoints may lead to another cluster."""
+        pause_s = CHECK_PAUSE_S_MIN
+        while addresses := self._identity.addresses_to_check(self.origin, self.router.nodes().values()):
+            for address in addresses:
+                self.streams.open(address)
+            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
+            pause_s = min(2 * pause_s, CHECK_PAUSE_S_MAX)
+
+    def _follow(self, welcome: Any) -> None:
+        """Starts over in the cluster that has sent the welcome. It would not recognise a retried write."""
+        old, new = self.origin, origin_of(welcome)
+        if new.cluster_id == old.cluster_id:
+            why = f"cluster {new.cluster_id!r} was created again, as incarnation {new.incarnation}"
+            why += " (a restore or a recovery): earlier writes may be lost"
+        else:
+            why = f"cluster {old.cluster_id!r} was replaced by {new.cluster_id!r}: earlier writes may be lost"
+        self.log.new_session(why)
+        for call in list(self._writes.values()):
+            call.not_after = 0  # it is of a clock that no longer exists
+            if call.in_doubt or call.frame is not None:
+                self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
+        for stream in self.streams.by_address.values():
+            stream.ready, stream.is_foreign = False, True
+            stream.abandon(why)  # it has sent the old id
+        self.channels.reset()
+        self._identity.forget()
+        self.id = system.random_bytes(16)
+        self.seen = Seen(Token(new.cluster_id, incarnation=new.incarnation))
+        self._group_clocks = GroupClocks(wall_ahead_ms())
+        self._never_evicts_until.clear()
+        self.has_queues, self._stored, self._stored_epoch = False, {}, 0
+        if welcome.HasField("stored"):
+            self.on_stored(welcome.stored)
+        self.router.forget_map()
+        self.learn_map(wire.shard_map(welcome.map))
 
     def __repr__(self) -> str:
         return (

@@ -1,6 +1,7 @@
-"""Unary calls that any node answers, and that are safe to retry. `retry.py` decides about retries.
+"""Unary calls that any node answers. `retry.py` decides about retries.
 
-They go only to addresses whose stream is ready: any other may be a black hole, or lead to another cluster.
+They go only to addresses whose stream is ready, because any other may be a black hole. The channel checks
+the cluster on each of its connections.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from holdfast._session.router import Router
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared.any_node import call_any
+from holdfast._shared.following import Origin
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol.wire import trace_headers
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from holdfast._session.tracing import Tracer
 
 POLICY: Final = Policy(busy_spread=0.0)
+ONCE_POLICY: Final = Policy(busy_spread=0.0, repeats_unknown=False)
 ATTEMPT_SHARE: Final = 0.4  # of the timeout; a frozen node must leave time for another one
 ATTEMPT_S_MIN, ATTEMPT_S_MAX = 1.0, 20.0
 REACH_S: Final = 1.0  # for a stream, while none is ready; it keeps connecting afterwards
@@ -39,9 +42,15 @@ class Session(Protocol):
     streams: StreamPool
     tracer: Tracer | None
 
+    @property
+    def origin(self) -> Origin: ...
     def check_usable(self) -> None: ...
     def refresh_map(self) -> None: ...
     async def wait_for_cluster(self, timeout_s: float | None) -> None: ...
+
+
+class _ClusterReplacedError(Exception):
+    """Ends the attempts of a call, which a HoldfastError with the reason STOPPED would not."""
 
 
 async def call(
@@ -52,37 +61,57 @@ async def call(
     *,
     node: int = 0,
     repeated: Callable[[int], bytes] | None = None,
+    once: bool = False,
+    follows: bool = False,
     waits_s: float = 0.0,
 ) -> bytes:
     """Returns the response. Raises HoldfastError.
 
-    node: the one to ask first, if it is alive. repeated: of a write: its request after an attempt with an
-    unknown outcome, given the ms since that began. waits_s: is added to the time of each attempt.
+    Args:
+        session: the session that makes the call.
+        method: the path of the gRPC method.
+        request: the encoded request.
+        timeout_s: the time for all attempts.
+        node: the node to ask first, if it is alive.
+        repeated: marks a write that nodes deduplicate. It returns the request that follows an attempt with an
+            unknown outcome, given the ms since that attempt began.
+        once: marks any other write. It is awaited until the deadline, and repeated only after a refusal.
+        follows: whether the call continues in a cluster that replaces the session's. A write in doubt never
+            does.
+        waits_s: is added to the time of each attempt.
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
-    tracer = session.tracer
+    tracer, is_write = session.tracer, once or repeated is not None
     deadline, lacking = clock() + timeout_s, set[str]()
     await session.wait_for_cluster(timeout_s)
+    origin = session.origin
+
+    def check_cluster() -> None:
+        nonlocal origin
+        if session.origin != origin and (doubt_began or not follows):
+            raise _ClusterReplacedError
+        origin = session.origin
 
     async def send(address: str, left_s: float) -> bytes:
         nonlocal doubt_began
+        check_cluster()
         await reach(session, address, left_s)
-        began = clock()
-        share_s = min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s))
-        limit_s = min(max(0.0, deadline - began), waits_s + share_s + session.streams.connect_s())
+        check_cluster()
+        began, channels = clock(), session.channels
+        left_s = max(0.0, deadline - began)
+        share_s = (
+            min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)) + session.streams.connect_s()
+        )
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
         traced = trace_headers(tracer.traceparent()) if tracer else {}
+        headers = tuple((name, value.decode()) for name, value in traced.items())
         try:
-            return await session.channels.call(
-                address,
-                method,
-                data,
-                limit_s,
-                tuple((name, value.decode()) for name, value in traced.items()),
-            )
+            if once:
+                return await channels.call_once(address, method, data, left_s, headers, connect_s=share_s)
+            return await channels.call(address, method, data, min(left_s, waits_s + share_s), headers)
         except TransportError as problem:
-            failure = note_failure(session, address, problem, is_write=bool(repeated))
+            failure = note_failure(session, address, problem, is_write=is_write)
             if problem.lacks_method:
                 lacking.add(address)
                 if lacking.issuperset(within_reach(session)):  # waiting would not help
@@ -91,9 +120,14 @@ async def call(
             doubt_began = doubt_began or began
         raise failure
 
-    left_s = deadline - clock()
+    policy, left_s = ONCE_POLICY if once else POLICY, deadline - clock()
     with tracer.span(method.rpartition(".")[2]) if tracer else contextlib.nullcontext():
-        return await call_any(lambda: addresses(session, node), send, POLICY, left_s, is_write=bool(repeated))
+        try:
+            return await call_any(lambda: addresses(session, node), send, policy, left_s, is_write=is_write)
+        except _ClusterReplacedError:
+            message = f"{origin} was replaced by {session.origin} during the call, which was not sent there"
+            outcome = Outcome.UNKNOWN if doubt_began else Outcome.REFUSED
+            raise error(Reason.STOPPED, message, outcome=outcome) from None
 
 
 async def responses(session: Session, address: str, method: str, request: Any) -> AsyncGenerator[bytes]:

@@ -103,6 +103,7 @@ class FailedAttempt(NamedTuple):
         in_first_round: at least one replica has never been asked during this call.
         lacks_replica: a node has forwarded it, because no replica has a stream. They may be restarting.
         silent_ms: STOPPED or DEADLINE: the time since the first of these failures in a row.
+        stalled_ms: the part of the call's time that does not count against any patience.
     """
 
     reason: Reason
@@ -119,6 +120,7 @@ class FailedAttempt(NamedTuple):
     silent_ms: float = 0.0
     is_of_limit: bool = False
     lacks_replica: bool = False
+    stalled_ms: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,6 +282,7 @@ def decide(
 def _patience_is_over(failure: FailedAttempt, elapsed_ms: float, policy: Policy) -> bool:
     if failure.in_first_round or _is_unknown_write(failure):  # another attempt may resolve the doubt
         return False
+    elapsed_ms -= failure.stalled_ms
     match failure.reason:
         case Reason.NO_QUORUM:
             return elapsed_ms >= policy.no_quorum_patience_ms and not failure.lacks_replica
@@ -360,6 +363,7 @@ class Attempts:
         self._in_first_round = True
         self._silent_since: float | None = None
         self._silent_ms = 0.0
+        self._stalled_ms: float | None = None
         self.last: HoldfastError | None = None
         self._telling: HoldfastError | None = None
 
@@ -391,6 +395,7 @@ class Attempts:
             in_first_round=self._in_first_round,
             silent_ms=self._silent_ms,
             is_of_limit=is_of_limit(failure),
+            stalled_ms=self._stall_before(failure, now),
             **facts,
         )
         return decide(
@@ -402,6 +407,19 @@ class Attempts:
             budget=self._budget,
             policy=self._policy,
         )
+
+    def _stall_before(self, failure: HoldfastError, now: float) -> float:
+        """Returns the ms before the call's first NO_QUORUM or DISK_FULL, if it has waited long for that.
+
+        Nodes that wake from a stall need an election first, so the patience must start only then.
+        """
+        waits_out_silence = self._policy.silence_patience_ms == math.inf
+        if failure.reason not in (Reason.NO_QUORUM, Reason.DISK_FULL) or not waits_out_silence:
+            return 0.0
+        if self._stalled_ms is None:
+            waited_ms = 1000 * (now - self.began)
+            self._stalled_ms = waited_ms if waited_ms >= DEFAULT.no_quorum_patience_ms else 0.0
+        return self._stalled_ms
 
     def note(self, failure: HoldfastError) -> None:
         """Records a failure that needs no decision, such as the end of the call's time."""

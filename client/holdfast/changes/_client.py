@@ -220,7 +220,7 @@ class ChangeQueues:
         return await self._run_as_reader(follower, request)
 
     async def _run_as_reader(self, follower: Follower, request: pb.ChangesTakeRequest) -> int:
-        follower.reader = reader = Reader(self._call, request)
+        follower.reader = reader = Reader(self._call, request, self._client.timeout_s)
         releases = True
         try:
             others = partial(self._cuts, b"", EVERYWHERE)

@@ -31,11 +31,18 @@ def new_id() -> str:
 
 
 class Reader:
-    """call: given a request, a timeout and a place. common: the fields of each Take."""
+    """call: given a request, a timeout and a place. common: the fields of each Take.
+
+    timeout_s: for calls whose failure ends a `follow` with `once`.
+    """
 
     def __init__(
-        self, call: Callable[[Any, float, bytes], Awaitable[Any]], common: pb.ChangesTakeRequest
+        self,
+        call: Callable[[Any, float, bytes], Awaitable[Any]],
+        common: pb.ChangesTakeRequest,
+        timeout_s: float,
     ) -> None:
+        self._timeout_s = timeout_s
         self._call, self._common, self._lease_s = call, common, common.lease_ms / 1000
         self._call_s = max(CALL_S_MIN, self._lease_s / 2)
         self._has_first = False
@@ -77,7 +84,7 @@ class Reader:
             due_s = elapsed_ms() / 1000 + self._lease_s / 4
             try:
                 if page:
-                    await self._renew(page)
+                    await self._renew(page, self._call_s)
                 elif self._has_first:
                     await self._take(self._call_s, until=_BEFORE_ALL_KEYS)
                 elif await self._answers(b""):
@@ -91,12 +98,12 @@ class Reader:
     async def check(self, page: ChangePage) -> None:
         """Before a page is handled: it may have waited, or this process may have been frozen."""
         if elapsed_ms() / 1000 > page.asked_at + self._lease_s / 2:
-            await self._renew(page)
+            await self._renew(page, max(self._call_s, self._timeout_s))
 
-    async def _renew(self, page: ChangePage) -> None:
+    async def _renew(self, page: ChangePage, timeout_s: float) -> None:
         if page.message is not None and page.message.lease_ms:
             request = pb.ChangesConfirmRequest(namespace=self._common.namespace, renew=page.receipt)
-            await self._call(request, self._call_s, page.places.start)
+            await self._call(request, timeout_s, page.places.start)
 
     async def _take(self, timeout_s: float, **fields: Any) -> None:
         request = pb.ChangesTakeRequest(**fields)

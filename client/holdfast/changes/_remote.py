@@ -18,7 +18,6 @@ from holdfast.v1 import changes_pb2, placement_pb2
 MAP_EVERY_S: Final = 5.0
 NEWS_S: Final = 1.0
 """How long a node may take to learn of an upgrade."""
-_WRITES: Final = (changes_pb2.ChangesConfirmRequest, placement_pb2.SetNamespaceRequest)
 
 
 class RemoteChanges:
@@ -53,13 +52,17 @@ class RemoteChanges:
             await self._check_level(timeout_s)
         shard = None if place is None else self.map.at(request.namespace, place)
         data = request.SerializeToString()
+        once = isinstance(request, placement_pb2.SetNamespaceRequest)
+        is_confirm = isinstance(request, changes_pb2.ChangesConfirmRequest)
         answer = await unary.call(
             session,
             rpc.path,
             data,
             timeout_s,
             node=(shard.leader or shard.replicas[0].node) if shard else 0,
-            repeated=(lambda _: data) if isinstance(request, _WRITES) else None,
+            repeated=(lambda _: data) if is_confirm else None,
+            once=once,
+            follows=isinstance(request, placement_pb2.ListNamespacesRequest),
         )
         if isinstance(request, changes_pb2.ChangesTakeRequest):  # its page has values, but no token
             session.seen.claims.add_unknown(span_of(request.namespace, EVERYWHERE))

@@ -82,7 +82,13 @@ class RemoteDevices:
             else:
                 sent = seen.token_for([span])
                 request.token = wire.token_bytes(sent)
-        response = await self._send(request, max(0.01, began + timeout_s - system.monotonic()))
+        try:
+            response = await self._send(request, max(0.01, began + timeout_s - system.monotonic()))
+        except HoldfastError as refusal:
+            if refusal.reason is not Reason.BAD_TOKEN or session.seen is seen:
+                raise
+            request.ClearField("token")  # the session has moved to another cluster
+            return await self._get(request, began + timeout_s - system.monotonic())
         self._add_to_seen(request, response)
         if seen.claims and response.token:
             # Only the leader answers a token that it has not reached, and it does so by a linearizable read.
@@ -110,13 +116,16 @@ class RemoteDevices:
                 request.waited_ms = waited_ms
             return bytes(request.SerializeToString())
 
+        once = isinstance(request, pb.DevicesSetSchemaRequest)
         data = await unary.call(
             self._session,
             rpc.path,
             request.SerializeToString(),
             timeout_s,
             node=self._leader(request),
-            repeated=repeated if rpc.name in WRITES else None,
+            repeated=repeated if rpc.name in WRITES and not once else None,
+            once=once,
+            follows=not once,
         )
         return rpc.response.FromString(data)
 

@@ -64,7 +64,7 @@ class Rollouts:
         heard_again: bool = False,
         standing: bool = False,
         dry_run: bool = False,
-        timeout_s: float = START_S,
+        timeout_s: float | None = None,
     ) -> Rollout:
         """Examines all selected devices, and stores the rollout. No selection means all devices.
 
@@ -89,7 +89,8 @@ class Rollouts:
             heard_again: a device must also sync or report after the soak time.
             standing: the values are the defaults of the group, including devices that join it later.
             dry_run: only check and count.
-            timeout_s: for examining all devices, at most 600.
+            timeout_s: for the call, which examines all devices; at most 600. Default: the client's timeout
+                for reaching the cluster, and then 600.
         """
         plan = pb.RolloutPlan(
             desired=patches.dumps(patches.checked(desired, "desired")),
@@ -106,9 +107,9 @@ class Rollouts:
             standing=flag(standing, "standing"),
             **_canary(canary),
         )
-        # Without a cluster, this fails in the usual time. Start itself would try for minutes.
-        usual_s = min(self._client._timeout(timeout_s), self._client.timeout_s)
-        await self._call(pb.RolloutsListRequest(), usual_s)
+        if timeout_s is None:  # without a cluster, Start itself would try for minutes
+            await self._call(pb.RolloutsListRequest(), None)
+            timeout_s = START_S
         request = pb.RolloutsStartRequest(
             name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), request_id=_random_id()
         )
@@ -202,9 +203,8 @@ class Rollouts:
                 rpc.path,
                 data,
                 limit_s,
-                repeated=(lambda _: data)
-                if is_start or isinstance(request, pb.RolloutsChangeRequest)
-                else None,
+                repeated=(lambda _: data) if is_start else None,
+                once=isinstance(request, pb.RolloutsChangeRequest),
                 waits_s=limit_s if is_start else 0,
             )
         except MethodNotSupportedError:

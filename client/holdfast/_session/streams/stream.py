@@ -26,6 +26,7 @@ from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
 from holdfast._shared.network.channel_pool import BytesStream
+from holdfast._shared.network.python_channel import trust_connection_of
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
@@ -121,6 +122,7 @@ class NodeStream(Link):
         self.takes_traces = False
         self.forwards = False
         self.is_awaited = True  # it may be ready in a moment, so calls do not go around it yet
+        self.is_foreign = False  # it leads to another cluster than its session's
         self.traced: dict[Call, bytes] = {}  # see `Tracer.calls`
         # By namespace, and whether they are forwarded: the calls of a frame are alike in both.
         self._queues: dict[tuple[str, bool], list[Call]] = {}
@@ -294,6 +296,7 @@ class NodeStream(Link):
         self.feature_level = welcome.feature_level
         self.takes_traces = welcome.takes_traces
         self._listener.on_welcome(self, welcome)
+        trust_connection_of(self._rpc)
 
     def _on_slow_welcome(self) -> None:
         unsent, self.backlog = self.backlog, []

@@ -7,7 +7,7 @@ Invariants:
   kept.
 - If no node of the map answers, the endpoints that the user gave are tried again: all nodes may have been
   replaced.
-- Only a welcome shows that an address leads to this cluster. So other calls go to it after `reach`.
+- Only a welcome shows that an address leads to a node. So other calls go to it after `reach`.
 
 `session.py` decides when to connect, `router.py` to which node.
 """
@@ -25,6 +25,7 @@ from typing import Any, Final
 from holdfast._session.call import Call
 from holdfast._session.router import Router
 from holdfast._session.streams.stream import NodeStream
+from holdfast._shared.link import link
 from holdfast._shared.link.liveness import SLACK_MAX
 from holdfast._shared.network.channels import Channels
 
@@ -35,6 +36,7 @@ ENDPOINT_RETRY_S: Final = 0.25  # before the endpoints are tried again; doubles 
 ENDPOINT_RETRY_S_MAX: Final = 2.0
 FIRST_CONNECT_SLACK: Final = 3.0
 CONNECT_ROUND_TRIPS: Final = 4  # TCP, TLS and HTTP/2
+PROXY_WELCOME_S: Final = 1.0  # see `welcome_s`
 PROBE_S: Final = 3.0  # between the pings of `probing`
 REBALANCE_S: Final = 2.0  # the least age of a stream that is replaced in the hope of another node
 
@@ -61,6 +63,7 @@ class StreamPool:
         self._endpoints_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
         self._probed: Counter[str] = Counter()  # by address
+        self._missed_welcomes: Counter[str] = Counter()  # in a row, by address
         self._probe_timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()  # for `reach`
 
@@ -75,6 +78,7 @@ class StreamPool:
             if not self._router.reached:  # the distance is not known yet
                 stream.connect_s *= FIRST_CONNECT_SLACK
             stream.connect_s = max(stream.connect_s, self.connect_s())
+            stream.welcome_s = self.welcome_s(address)
             self.by_address[address] = stream
             if node:
                 stream.node = node
@@ -96,6 +100,20 @@ class StreamPool:
     def connect_s(self) -> float:
         """How long a new connection takes, by the distance to the nodes that are ready."""
         return CONNECT_ROUND_TRIPS * max((each.liveness.round_trip_s for each in self.ready()), default=0.0)
+
+    def welcome_s(self, address: str) -> float:
+        """Returns how long to wait for the welcome after a connection to the address was accepted.
+
+        A node that has accepted it is only busy. But a proxy also accepts for a frozen node, and may choose a
+        better one next time. So at an address that is not a node's, the limit starts short and then doubles.
+        """
+        if address in self._router.nodes().values():
+            return link.WELCOME_S
+        first_s = PROXY_WELCOME_S + self.connect_s()
+        return min(link.WELCOME_S, first_s * 2.0 ** min(self._missed_welcomes[address], 10))
+
+    def record_missed_welcome(self, address: str) -> None:
+        self._missed_welcomes[address] += 1
 
     def dial(self, node: int, address: str) -> NodeStream | None:
         """As `stream_to`, for a caller that can do without it. None: the node has failed a moment ago."""
@@ -177,6 +195,7 @@ class StreamPool:
     def add_ready(self, stream: NodeStream) -> None:
         """Records which node answered: the expected one, or another one at its address."""
         self._endpoint_rounds = 0
+        del self._missed_welcomes[stream.address]
         self._detach(stream, stream.node)
         known = self.by_node.get(stream.node)
         if known is None or not known.ready:
@@ -191,6 +210,8 @@ class StreamPool:
         if self.by_address.get(stream.address) is stream:
             del self.by_address[stream.address]
         self._changed.set()
+        if stream.missed_welcome:
+            self.record_missed_welcome(stream.address)
         if stream.is_unreachable:  # before another stream to the address is opened
             self._channels.drain(stream.address, grace_s=0)
         was_used = self._detach(stream, 0)
@@ -269,7 +290,7 @@ class StreamPool:
     async def _retry_endpoints(self) -> None:
         await self.try_each_endpoint(self._has_ready)
         self._endpoints_timer = None
-        if not self.by_address:  # otherwise the failure of a remaining stream starts the next round
+        if not self._has_ready():
             self.retry_endpoints()
 
     def _has_ready(self) -> bool:

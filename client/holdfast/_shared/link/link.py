@@ -60,6 +60,8 @@ class Link(ABC):
         self.ready = False
         self.liveness = PeerLiveness()
         self.connect_s = CONNECT_S
+        self.welcome_s = WELCOME_S
+        self.missed_welcome = False  # the connection was accepted, but no welcome came in time
         self.was_welcomed = False
         self.is_retired = False
         self.rejection: HoldfastError | None = None  # the node does not know the caller
@@ -145,7 +147,7 @@ class Link(ABC):
             await self._read_both_paths(rpc)
         except TimeoutError:
             self._why = self._why or ("no connection in time" if self.is_connecting else "no welcome in time")
-            self.is_unreachable = True
+            self.is_unreachable, self.missed_welcome = True, not self.is_connecting
         except asyncio.CancelledError:
             # `abandon` cancelled the rpc, unless this task itself is being cancelled.
             self._why = self._why or "cancelled"
@@ -169,8 +171,7 @@ class Link(ABC):
         await within_running_time(self.connect_s * self.liveness.slack, rpc.write(self._hello))
         self.is_connecting, self._accepted_at = False, self._loop.time()
         self.liveness.start_round_trip(self._accepted_at)
-        async with asyncio.timeout(WELCOME_S):
-            return await rpc.read()
+        return await within_running_time(self.welcome_s, rpc.read())
 
     def _check_welcome(self) -> None:
         if not self.was_welcomed:

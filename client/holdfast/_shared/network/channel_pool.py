@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.network.api_token import Metadata
@@ -82,6 +82,7 @@ class ChannelPool:
         self._credentials = credentials
         self._open: dict[str, _OpenChannel] = {}
         self._draining: dict[asyncio.Task[None], Channel] = {}
+        self._separate: dict[Channel, None] = {}
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {sorted(self._open)}>"
@@ -94,10 +95,25 @@ class ChannelPool:
                 return known.channel
             self.drain(address)
         named = credentials._replace(server_name=server_name) if credentials and server_name else credentials
-        channel = self._factory(address, named, self.lookups, self._patience)
-        channel.may_connect = not self._is_closed
+        channel = self._new_channel(address, named, self._patience)
         self._open[address] = _OpenChannel(channel, credentials)
         return channel
+
+    def _new_channel(self, address: str, credentials: Credentials | None, patience: Patience) -> Channel:
+        channel = self._factory(address, credentials, self.lookups, patience)
+        channel.may_connect = not self._is_closed
+        return channel
+
+    @contextlib.asynccontextmanager
+    async def separate_channel(self, address: str, patience: Patience) -> AsyncIterator[Channel]:
+        """Provides a channel that no other call uses, and that `drain` leaves alone."""
+        channel = self._new_channel(address, self._credentials() if self._credentials else None, patience)
+        self._separate[channel] = None
+        try:
+            yield channel
+        finally:
+            del self._separate[channel]
+            await channel.close()
 
     async def diagnose(self, address: str) -> str:
         """After a failed call: why TLS prevents a connection to the address; '': it does not."""
@@ -112,9 +128,21 @@ class ChannelPool:
         """Gives later calls to the address a new channel. Those on the old one continue for `grace_s`."""
         known = self._open.pop(address, None)
         if known is not None:
-            task = asyncio.ensure_future(known.channel.close(grace_s))
-            self._draining[task] = known.channel
-            task.add_done_callback(self._drained)
+            self._close_soon(known.channel, grace_s)
+
+    def reset(self) -> None:
+        """Ends all calls, and gives later ones new channels."""
+        for channel in self._take_channels():
+            self._close_soon(channel, 0.0)
+
+    def _take_channels(self) -> list[Channel]:
+        in_use, self._open = [known.channel for known in self._open.values()], {}
+        return [*in_use, *self._draining.values(), *self._separate]
+
+    def _close_soon(self, channel: Channel, grace_s: float) -> None:
+        task = asyncio.ensure_future(channel.close(grace_s))
+        self._draining[task] = channel
+        task.add_done_callback(self._drained)
 
     def _drained(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():  # it may not even have begun, so its channel is left to `close`
@@ -126,8 +154,7 @@ class ChannelPool:
         Later calls fail: nothing would close their socket.
         """
         self._is_closed = True
-        channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
-        self._open = {}
+        channels = self._take_channels()
         async with contextlib.AsyncExitStack() as stack:
             for channel in channels:
                 stack.push_async_callback(channel.close)

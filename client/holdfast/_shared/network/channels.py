@@ -5,8 +5,10 @@ Messages are passed as bytes; `wire.py` encodes and decodes them.
 
 from __future__ import annotations
 
+import math
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.network.api_token import ApiToken, Metadata
@@ -23,7 +25,12 @@ SESSION_PATIENCE: Final = PATIENCE._replace(connect_s=4.0)
 
 
 class Channels(ChannelPool):
-    """All channels of one session."""
+    """All channels of one session.
+
+    Attributes:
+        check_peer: gets the address and a Cache.Stream on each new connection, before any other call goes
+            there. It raises TransportError if the connection must not be used.
+    """
 
     def __init__(
         self,
@@ -35,9 +42,28 @@ class Channels(ChannelPool):
         factory: ChannelFactory = PythonChannel,
     ) -> None:
         self.may_go_direct = direct
+        self.check_peer: Callable[[str, BytesStream], Awaitable[None]] | None = None
         super().__init__(factory, patience or PATIENCE, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
+
+    def _new_channel(self, address: str, credentials: Credentials | None, patience: Patience) -> Channel:
+        channel = super()._new_channel(address, credentials, patience)
+        if self.check_peer is not None and isinstance(channel, PythonChannel):
+            channel.check = partial(self._check, self.check_peer, address)
+        return channel
+
+    async def _check(
+        self,
+        check_peer: Callable[[str, BytesStream], Awaitable[None]],
+        address: str,
+        open_stream: Callable[[Metadata], BytesStream],
+    ) -> None:
+        stream = open_stream(self._token.metadata())
+        try:
+            await check_peer(address, stream)
+        finally:
+            stream.cancel()
 
     def _start(self, method: str, address: str) -> BytesStream:
         metadata = self._sent[method, address] = self._token.metadata()
@@ -82,3 +108,11 @@ class Channels(ChannelPool):
         """One unary call. Raises TransportError."""
         channel: Channel = self.channel(address)
         return await channel.call(method, request, timeout_s, self._token.metadata() + headers)
+
+    async def call_once(
+        self, address: str, method: str, request: bytes, timeout_s: float, headers: Metadata, connect_s: float
+    ) -> bytes:
+        """Makes a call that cannot be repeated, on a connection that is never given up for its silence."""
+        patience = self._patience._replace(connect_s=connect_s, silence_s=math.inf)
+        async with self.separate_channel(address, patience) as channel:
+            return await channel.call(method, request, timeout_s, self._token.metadata() + headers)

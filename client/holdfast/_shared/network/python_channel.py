@@ -5,6 +5,9 @@ It implements `channel_pool.Channel`. The library `h2` does HTTP/2. The thin lay
 
 Invariant: a call counts as sent from the moment it takes a stream, which is after the node has accepted the
 connection. Only the peer can take that back, by REFUSED_STREAM or GOAWAY (RFC 9113, 8.7).
+
+A new connection may lead to another cluster than the last. So a channel can have a `check`, which each
+connection must pass before it takes any call but Cache.Stream, whose caller sees the welcome itself.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import os
 import socket
 import ssl
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 from urllib.parse import unquote
@@ -36,6 +39,7 @@ from holdfast._shared.network.dialling import Dial, Race
 from holdfast._shared.network.endpoints import NAME_SERVER
 from holdfast._shared.network.lookups import Lookups, without_localhost
 from holdfast._shared.network.transport_error import TransportError
+from holdfast._shared.protocol.wire import STREAM
 
 RECONNECT_S: Final = 0.2
 """The longest pause between two attempts to connect. So late a client notices a node that has returned."""
@@ -49,6 +53,9 @@ _UNCOMPRESSED: Final = b"\0"  # the flag before each message; the length follows
 _DENIALS: Final = {"401": StatusCode.UNAUTHENTICATED, "403": StatusCode.PERMISSION_DENIED}  # by HTTP status
 _CODES: Final = {str(code.value[0]).encode(): code for code in StatusCode}
 
+PeerCheck = Callable[[Callable[[Metadata], Any]], Awaitable[None]]
+"""Gets a function that starts Cache.Stream on a connection. Raises TransportError to reject the peer."""
+
 
 class Patience(NamedTuple):
     """How long a channel waits for its peer.
@@ -56,7 +63,7 @@ class Patience(NamedTuple):
     Attributes:
         connect_s: for TCP and TLS at each IP address, and again for HTTP/2.
         ping_s: for the answer to a ping.
-        silence_s: before it sends a ping.
+        silence_s: before it sends a ping. If it is infinite, TCP sends no keepalives either.
     """
 
     connect_s: float
@@ -108,6 +115,7 @@ class PythonChannel:
         self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
     ) -> None:
         self.may_connect = True
+        self.check: PeerCheck | None = None
         self._new_connection = partial(_Connection, address, credentials, lookups, patience)
         self._connection: _Connection | None = None
         self._retired: list[_Connection] = []  # they finish their calls
@@ -118,6 +126,7 @@ class PythonChannel:
 
     def _open(self) -> _Connection:
         connection = self._new_connection()
+        connection.check = self.check
         if not self.may_connect:
             connection._end("the client is closed")
         return connection
@@ -190,7 +199,7 @@ async def _close(connections: list[_Connection], grace_s: float) -> None:
     finally:
         for connection in connections:
             connection._end("the channel is closed")
-    await asyncio.wait([connection._dialling for connection in connections])
+    await asyncio.wait([task for each in connections for task in (each._dialling, each._checking) if task])
 
 
 class _Connection(asyncio.Protocol):
@@ -200,6 +209,7 @@ class _Connection(asyncio.Protocol):
         calls: all that have not ended.
         streams: those that have begun, by the number of their HTTP/2 stream.
         waiting: those that wait for a stream, the oldest first.
+        check: what the peer has yet to pass; None: it takes all calls.
         failure: why it has ended; empty: it has not.
         cause: the exception behind that, if there is one.
         replace_at: from then on new calls need another connection.
@@ -212,6 +222,9 @@ class _Connection(asyncio.Protocol):
         self.calls: dict[_Call, None] = {}
         self.streams: dict[int, _Call] = {}
         self.waiting: OrderedDict[_Call, None] = OrderedDict()
+        self.check: PeerCheck | None = None
+        self._unchecked: dict[_Call, None] = {}  # the calls that wait for the check
+        self._checking: asyncio.Task[None] | None = None
         self.failure = ""
         self.cause: BaseException | None = None
         self.replace_at = math.inf
@@ -292,7 +305,7 @@ class _Connection(asyncio.Protocol):
     def _keep_alive(self, pinged_at: float = -math.inf) -> None:
         """Pings a silent peer. Keepalives of TCP are not enough: the kernel of a hung proxy answers them."""
         now = self._loop.time()
-        if self.failure:
+        if self.failure or self._patience.silence_s == math.inf:
             return
         if self._heard_at < pinged_at:
             self._end("no answer to a ping")
@@ -320,6 +333,33 @@ class _Connection(asyncio.Protocol):
             self._changed.clear()
             await self._changed.wait()
 
+    def enqueue(self, call: _Call) -> None:
+        """Lets the call begin as soon as the peer has passed the check and allows another stream."""
+        if self.check is None or call.method == STREAM:
+            self.waiting[call] = None
+            self.admit()
+        else:
+            self._unchecked[call] = None
+            self._checking = self._checking or self._loop.create_task(self._run_check(self.check))
+
+    async def _run_check(self, check: PeerCheck) -> None:
+        try:
+            await check(partial(_Call, self, STREAM, request=None))
+        except TransportError as error:
+            self._checking = None
+            self.replace_at = 0.0  # the next connection may lead to another node
+            for call in list(self._unchecked):
+                call.end(error.unsent())
+        else:
+            self.trust()
+
+    def trust(self) -> None:
+        """Ends the need for a check, because the peer has identified itself."""
+        self.check = None
+        self.waiting.update(self._unchecked)
+        self._unchecked.clear()
+        self.admit()
+
     def admit(self) -> None:
         """Begins waiting calls, as far as the peer allows. Only those are woken."""
         while (
@@ -338,6 +378,7 @@ class _Connection(asyncio.Protocol):
         """Forgets a call that has ended. A connection without calls is closed after IDLE_S."""
         self.calls.pop(call, None)
         self.waiting.pop(call, None)
+        self._unchecked.pop(call, None)
         if self.streams.pop(call.stream, None) and not self.failure:
             with contextlib.suppress(ProtocolError):  # both sides have ended it
                 self.h2.reset_stream(call.stream, ErrorCodes.CANCEL)
@@ -372,7 +413,7 @@ class _Connection(asyncio.Protocol):
         else:
             self.state = ChannelConnectivity.TRANSIENT_FAILURE
             self.replace_at = self._loop.time() + RECONNECT_S
-        for part in (self._dialling, self._idle_timer, self._ping_timer):
+        for part in (self._dialling, self._checking, self._idle_timer, self._ping_timer):
             if part is not None:
                 part.cancel()
         if self._transport is not None:
@@ -387,6 +428,9 @@ class _Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if self.failure:
             self._transport.abort()
+        elif self._patience.silence_s == math.inf:
+            with contextlib.suppress(OSError):
+                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
 
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
@@ -427,6 +471,7 @@ class _Call:
     def __init__(
         self, connection: _Connection, method: str, metadata: Metadata, request: bytes | None
     ) -> None:
+        self.method = method
         self.stream = 0
         self.was_sent = False
         self._may_move = False
@@ -463,8 +508,7 @@ class _Call:
         """Sends a message, as fast as the node's windows allow."""
         connection, h2 = self._connection, self._connection.h2
         if not self._has_left_queue.is_set():
-            connection.waiting[self] = None
-            connection.admit()
+            connection.enqueue(self)
             await self._has_left_queue.wait()
         rest = memoryview(_UNCOMPRESSED + direct.framed(data))
         while rest:
@@ -563,6 +607,12 @@ class _Call:
         self._buffer.clear()
         self.end(asyncio.CancelledError())
         return True
+
+
+def trust_connection_of(call: object) -> None:
+    """Spares the connection of a Cache.Stream its check, because the caller has accepted the welcome."""
+    if isinstance(call, _Call):
+        call._connection.trust()
 
 
 def _status(headers: dict[bytes, bytes]) -> TransportError | None:

@@ -60,6 +60,10 @@ class TransportError(Exception):
         trailers = {name: value for name, value in metadata if isinstance(value, bytes)}
         return cls(failure.code(), failure.details() or "", trailers=trailers, cause=failure)
 
+    def unsent(self) -> Self:
+        """Returns the same failure for a call that was still waiting to be sent."""
+        return type(self)(self.status, self.details, trailers=self.trailers, cause=self.cause, was_sent=False)
+
     @property
     def lacks_method(self) -> bool:
         """Whether the peer does not know the method. Another node may."""
