@@ -27,6 +27,8 @@ __all__ = [
     "cache_pb2",
     "cluster_pb2",
     "connection",
+    "endpoint_syntax",
+    "identity",
     "load_on_use",
     "older_nodes",
     "on_use",
