@@ -9,7 +9,7 @@ from unittest.mock import patch
 import holdfast
 import pytest
 from holdfast._admin import survey
-from holdfast._admin.clients import pinned
+from holdfast._admin.clients import admin_of, pinned, stay
 from holdfast._admin.connection import Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.identity import Pin
@@ -19,7 +19,7 @@ from holdfast_chaos.cluster.links import CLIENTS, between
 
 from tests.virtual.cluster import VirtualNode
 from tests.virtual.network import Network
-from tests.virtual.scenarios import paused, with_cluster
+from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.test_incarnations import rebuild
 
 CREATE = pb.CreateNamespaceRequest(namespace={"name": "shop"})
@@ -143,7 +143,46 @@ async def test_an_admin_client_needs_no_default_namespace(cluster):
     assert (await admin.create_namespace("shop")).name == "shop"
 
 
+@with_cluster(1)
+async def test_the_client_of_a_command_that_writes_does_not_follow_a_recreated_cluster(cluster):
+    client = await cluster.client(timeout_s=5)
+    stay(client)
+    await rebuild(cluster)
+
+    with pytest.raises(holdfast.HoldfastError):
+        await client.put("k", "v")
+
+    assert not await (await cluster.client()).get("k")
+
+
 # ---- timeouts ----
+
+
+@with_cluster(1)
+async def test_a_change_over_a_session_is_sent_once_and_awaited(cluster):
+    """A second attempt would be refused, because the namespace exists by then."""
+    admin = admin_of(await cluster.client(timeout_s=60))
+    await admin.get_map(pb.GetMapRequest())
+    node = cluster.nodes[1]
+    with slow_disks(node, seconds=25):
+        creating = asyncio.ensure_future(admin.create_namespace(CREATE))
+        await asyncio.sleep(1)
+
+    assert (await creating).namespace.name == "shop"
+
+
+@with_cluster(1)
+async def test_a_query_outlasts_a_partition_that_breaks_its_connection(cluster):
+    async with Connection.to(cluster.endpoints, 90) as admin:
+        await admin.get_map(pb.GetMapRequest())
+        with paused(cluster.nodes[1]):
+            asking = asyncio.ensure_future(admin.list_nodes(pb.ListNodesRequest()))
+            await asyncio.sleep(0.2)
+            cluster.links.cut(between([CLIENTS], cluster.numbers))
+        await asyncio.sleep(STALL_S)
+        cluster.links.heal()
+
+        assert (await asking).nodes
 
 
 @pytest.mark.parametrize("is_connected", [False, True])

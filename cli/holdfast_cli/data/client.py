@@ -86,7 +86,7 @@ async def open_client(
     follows: the client may follow a cluster that replaces its own, as a reader does. Otherwise it stays in
         its cluster, and all endpoints must lead there.
     """
-    from holdfast._admin.clients import is_fake, pinned  # it loads the SDK
+    from holdfast._admin.clients import cluster_of, is_fake, pinned, stay  # it loads the SDK
 
     token = read_state(session_file) if session_file is not None else None
     level = Level.LINEARIZABLE if session_file is None else Level.SESSION
@@ -101,8 +101,11 @@ async def open_client(
     )
     async with pinned(connecting, options.pin) as client:
         if not (follows or is_fake(client)):
-            async with open_admin(options) as admin:
-                await admin.check_endpoints()
+            if not options.is_shell:  # its client outlives the command
+                stay(client)
+            if cluster_of(client).is_connected:
+                async with open_admin(options) as admin:
+                    await admin.check_endpoints()
         try:
             yield client
         except BaseException:

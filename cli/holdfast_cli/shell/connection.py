@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from holdfast._admin.clients import client_of, cluster_of, is_fake
+from holdfast._admin.clients import client_of
 from holdfast.client import Client
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Level
@@ -55,10 +55,8 @@ class SharedConnection:
         yield client
 
     async def client(self, timeout_s: float, name: str = "holdfast shell") -> Client:
-        """The open client. Connects again if it has lost all nodes. Raises HoldfastError if none answers."""
+        """Returns the open client, and connects on first use. Raises HoldfastError if none answers."""
         async with self._connecting:
-            if self._client is not None and _is_lost(self._client):
-                await self._close()
             if self._client is None:
                 connecting = self._options.connect(
                     self._options.endpoints,
@@ -80,8 +78,3 @@ class SharedConnection:
         """Closes the connection and the event loop."""
         self._runner.run(self._close())
         self._runner.close()
-
-
-def _is_lost(client: Client) -> bool:
-    """Whether all nodes are gone. A new client also accepts a cluster that was rebuilt at their addresses."""
-    return not (is_fake(client) or cluster_of(client).is_connected)

@@ -82,6 +82,11 @@ async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> A
         yield client
 
 
+def stay(client: Client) -> None:
+    """Keeps the client from following a cluster that replaces its own. Not for a fake."""
+    cast("Session", client._backend).may_follow = False
+
+
 def map_of(client: Client) -> ShardMap:
     """The shards of all namespaces, as the client knows them."""
     return client._backend.map
@@ -143,7 +148,7 @@ async def learn_namespace(client: Client, namespace: str) -> None:
 
 
 def admin_of(client: Client, *, place: bytes | None = None) -> Admin:
-    """Calls any node that the client knows, and retries failed calls: only for calls that are safe to retry.
+    """Calls any node that the client knows. It never repeats a change that may take effect twice.
 
     place: in the client's namespace; the leader of its shard is asked first.
     """
@@ -160,15 +165,13 @@ class _SessionAdmin(Admin):
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
     ) -> Response:
         shard = None if self._place is None else self._session.map.at(self._namespace, self._place)
-        timeout_s = timeout_s or self.timeout_s
-        is_awaited = method.changes(request) and not isinstance(method, DeduplicatedChange)
-        long_poll_s = 2 * getattr(request, "wait_ms", 0) / 1000
         answer = await unary.call(
             self._session,
             method.path,
             request.SerializeToString(),
-            timeout_s,
+            timeout_s or self.timeout_s,
             node=shard.leader if shard else 0,
-            waits_s=timeout_s if is_awaited else long_poll_s,
+            once=method.changes(request) and not isinstance(method, DeduplicatedChange),
+            waits_s=2 * getattr(request, "wait_ms", 0) / 1000,  # a long poll
         )
         return method.response.FromString(answer)

@@ -48,7 +48,7 @@ NO_MAJORITY_S: Final = 5.0
 """After a search for the majority has failed, calls do not wait for the silent endpoints for so long."""
 PROXY_CHECK_S: Final = 0.5
 MOVES_MAX: Final = 2
-"""How often a call moves to a new connection because the old one has closed without taking it."""
+"""How often a query, or a change that was not sent, moves to a new connection when its own has ended."""
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 
@@ -316,7 +316,8 @@ class Connection(Admin):
             try:
                 answer = await link.channel.call(method.path, data, left_s, self._token.metadata() + headers)
             except TransportError as failure:
-                if failure.was_sent or moves == MOVES_MAX or await link.is_open():
+                may_repeat = not (failure.was_sent and method.changes(request)) and not failure.node_error
+                if not may_repeat or moves == MOVES_MAX or await link.is_open():
                     raise
                 moves += 1
             else:

@@ -111,6 +111,7 @@ class Session:
         self.channels = channels or Channels()
         self.channels.check_peer = self._check_peer
         self.closed = False
+        self.may_follow = True  # to a cluster that replaces its own
         self.tracer = _tracer()
         self._identity = ClusterIdentity()
         self._address_checks: asyncio.Task[None] | None = None
@@ -852,7 +853,7 @@ class Session:
 
     def _on_other_cluster(self, stream: NodeStream, welcome: Any) -> None:
         """Follows the cluster at the stream's address if it has replaced the session's."""
-        if stream.address not in self.streams.endpoints:
+        if stream.address not in self.streams.endpoints or not self.may_follow:
             return
         learned, is_connected = self.router.nodes().values(), bool(self.streams.ready())
         new = self._identity.replacement(self.origin, learned, self._loop.time(), is_connected=is_connected)
