@@ -14,6 +14,8 @@ import (
 const (
 	// maxCallTime keeps not_after_ms within the 10 minutes that nodes accept.
 	maxCallTime = 9 * time.Minute
+	// maxAnswerMargin bounds the time that a first attempt must have left.
+	maxAnswerMargin = 500 * time.Millisecond
 	// maxOperationBytes is above all that nodes accept, and below the size that would end the stream.
 	maxOperationBytes = 3 << 20
 )
@@ -38,9 +40,8 @@ type call struct {
 	timer             *time.Timer // only if the context does not end at the deadline
 	isWaiting         bool        // counted in the backlog
 
-	// The identity of a write.
-	logEntry *list.Element
-	origin   origin
+	logEntry *list.Element // the identity of a write
+	origin   origin        // the cluster to which a write was last sent
 
 	// The current attempt.
 	shard      *shard
@@ -63,10 +64,10 @@ func (k *call) setLevel(level Level) {
 	}
 }
 
-// isTooLate reports whether a call has used nine tenths of its time. Sending it would likely turn a refusal into an
-// unknown outcome.
+// isTooLate reports whether a call has so little time left that sending it would likely turn a refusal into an unknown
+// outcome.
 func (k *call) isTooLate(now time.Time) bool {
-	return !k.isInDoubt() && k.deadline.Sub(now) < k.deadline.Sub(k.began)/10
+	return !k.isInDoubt() && k.deadline.Sub(now) < min(k.deadline.Sub(k.began)/10, maxAnswerMargin)
 }
 
 func (k *call) expired() <-chan time.Time {
@@ -78,6 +79,24 @@ func (k *call) expired() <-chan time.Time {
 
 // do makes attempts until a call has succeeded or must fail.
 func (c *Client) do(ctx context.Context, k *call) *Error {
+	k.began = time.Now()
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		deadline = k.began.Add(c.config.Timeout)
+	}
+	// A call that may take longer than maxCallTime starts over, unless it is a write that may have had an effect.
+	for deadline.Sub(k.began) > maxCallTime {
+		failure := c.doUntil(ctx, k, k.began.Add(maxCallTime))
+		if failure == nil || failure.cause != context.DeadlineExceeded || k.isInDoubt() {
+			return failure
+		}
+		k.began = time.Now()
+	}
+	return c.doUntil(ctx, k, deadline)
+}
+
+func (c *Client) doUntil(ctx context.Context, k *call, deadline time.Time) *Error {
+	k.deadline = deadline
 	if failure := c.prepare(ctx, k); failure != nil {
 		return failure
 	}
@@ -96,7 +115,7 @@ func (c *Client) do(ctx context.Context, k *call) *Error {
 	}
 }
 
-// prepare checks a call, gives it its deadline, and admits it.
+// prepare checks a call, starts its timer, and admits it.
 func (c *Client) prepare(ctx context.Context, k *call) *Error {
 	k.size = approximateSize(&k.operation)
 	if k.size > maxOperationBytes {
@@ -110,21 +129,11 @@ func (c *Client) prepare(ctx context.Context, k *call) *Error {
 			k.needsUnary = k.needsUnary || outgoing[name] != nil
 		}
 	}
-	k.began = time.Now()
-	deadline, hasDeadline := ctx.Deadline()
-	if !hasDeadline {
-		deadline = k.began.Add(c.config.Timeout)
-	}
-	isTooFar := deadline.Sub(k.began) > maxCallTime
-	if isTooFar {
-		deadline = k.began.Add(maxCallTime)
-	}
-	k.deadline = deadline
 	if failure := c.backlog.admit(k); failure != nil {
 		return failure
 	}
-	if !hasDeadline || isTooFar {
-		k.timer = c.startTimer(deadline.Sub(k.began))
+	if deadline, _ := ctx.Deadline(); !deadline.Equal(k.deadline) {
+		k.timer = c.startTimer(k.deadline.Sub(k.began))
 	}
 	return nil
 }
@@ -155,6 +164,7 @@ func (c *Client) releaseTimer(k *call) {
 	if k.timer != nil {
 		k.timer.Stop()
 		c.timers.Put(k.timer)
+		k.timer = nil
 	}
 }
 
@@ -222,11 +232,16 @@ func (c *Client) checkOrigin(k *call) *Error {
 		return nil
 	}
 	if k.isInDoubt() {
-		k.isFinal = true
-		return refusal(pb.Reason_REASON_STOPPED, "the cluster was created again while the write was in doubt")
+		return k.endInDoubt()
 	}
 	c.writes.remove(k)
 	return nil
+}
+
+// endInDoubt ends a write that only its former cluster could tell from a repetition.
+func (k *call) endInDoubt() *Error {
+	k.isFinal = true
+	return refusal(pb.Reason_REASON_STOPPED, "the cluster was created again while the write was in doubt")
 }
 
 // locate finds the shard of a call, and what a read at the level Session must cover.

@@ -22,7 +22,8 @@ const namespaceHeader = "holdfast-namespace"
 var namespacedServices = []string{"Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts"}
 
 // Conn returns a connection for the stubs in holdfastv1, with the client's credentials. Each call goes to a node that
-// is not known to be silent or down, and is not retried.
+// is not known to be silent or down, and is not retried. It waits for a silent node until its deadline, or without one
+// for Config.Timeout, but at least 15 s once it was sent.
 //
 // A request to Cache, Watch, Devices, Changes, Mirrors or Rollouts that names no namespace gets the client's, unless the
 // call has the metadata holdfast-namespace.
@@ -33,38 +34,79 @@ type channel struct {
 }
 
 func (ch channel) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
-	l, err := ch.acquire(ctx, awaiting, options)
-	if err != nil {
-		return err
-	}
 	if namespace := ch.namespaceFor(ctx, method); namespace != "" {
 		request = withNamespace(request, namespace)
 	}
-	err = l.conn.Invoke(ctx, method, request, response, options...)
-	l.release(awaiting, status.Code(err) == codes.Unavailable)
+	return ch.onLink(ctx, awaiting, options, func(conn *grpc.ClientConn, release func(error)) error {
+		err := conn.Invoke(ctx, method, request, response, append(slices.Clip(options), grpc.WaitForReady(false))...)
+		release(err)
+		return ch.explain(ctx, err)
+	})
+}
+
+// explain reports a connection that its link has closed as unavailable, so that it does not look cancelled by the caller.
+func (ch channel) explain(ctx context.Context, err error) error {
+	if status.Code(err) == codes.Canceled && ctx.Err() == nil && !ch.client.isClosed() {
+		return status.Errorf(codes.Unavailable, "the node does not answer: %s", status.Convert(err).Message())
+	}
 	return err
 }
 
 func (ch channel) NewStream(
 	ctx context.Context, description *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	l, err := ch.acquire(ctx, watched, options)
+	var opened grpc.ClientStream
+	err := ch.onLink(ctx, watched, options, func(conn *grpc.ClientConn, release func(error)) (err error) {
+		all := append(slices.Clip(options), grpc.WaitForReady(false), grpc.OnFinish(release))
+		if opened, err = conn.NewStream(ctx, description, method, all...); err != nil {
+			release(err)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
+	return stubStream{ClientStream: opened, channel: ch, ctx: ctx, namespace: ch.namespaceFor(ctx, method)}, nil
+}
+
+// onLink sends a call once, and only to the cluster that the client belongs to now. The function start must call release
+// when the call has ended.
+func (ch channel) onLink(
+	ctx context.Context, need reliance, options []grpc.CallOption, start func(*grpc.ClientConn, func(error)) error,
+) error {
+	intended := ch.client.currentOrigin()
+	for {
+		l, err := ch.acquire(ctx, need, options)
+		if err != nil {
+			return err
+		}
+		if intended.isForeignTo(ch.client.currentOrigin()) {
+			l.release(need, false)
+			return status.Error(codes.Unavailable, "the cluster was replaced before the call was sent")
+		}
+		if err := start(l.conn, l.holdForStub(ctx, need)); !neededNewConnection(err) {
+			return err
+		}
+	}
+}
+
+// holdForStub notes the call of a stub on an acquired link, and returns the function that releases the link.
+func (l *link) holdForStub(ctx context.Context, need reliance) (release func(error)) {
+	count := func(change int) {
+		if _, hasDeadline := ctx.Deadline(); hasDeadline {
+			l.client.mu.Lock()
+			defer l.client.mu.Unlock()
+			l.timedCalls += change
+		}
+	}
+	count(1)
 	var once sync.Once
-	release := func(err error) {
-		once.Do(func() { l.release(watched, status.Code(err) == codes.Unavailable) })
+	return func(err error) {
+		once.Do(func() {
+			count(-1)
+			l.release(need, status.Code(err) == codes.Unavailable)
+		})
 	}
-	opened, err := l.conn.NewStream(ctx, description, method, append(slices.Clip(options), grpc.OnFinish(release))...)
-	if err != nil {
-		release(err)
-		return nil, err
-	}
-	if namespace := ch.namespaceFor(ctx, method); namespace != "" {
-		return namespacedStream{ClientStream: opened, namespace: namespace}, nil
-	}
-	return opened, nil
 }
 
 // acquire waits for a link as gRPC waits for a connection, and fails with its codes.
@@ -75,11 +117,17 @@ func (ch channel) acquire(ctx context.Context, need reliance, options []grpc.Cal
 			failFast = given.FailFast
 		}
 	}
-	l, failure := ch.client.acquireAnyLink(ctx, nil, need, failFast)
+	waiting := ctx
+	if _, hasDeadline := ctx.Deadline(); failFast && !hasDeadline {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(ctx, ch.client.config.Timeout)
+		defer cancel()
+	}
+	l, failure := ch.client.acquireAnyLink(waiting, nil, need, failFast)
 	switch {
 	case failure == nil:
 		return l, nil
-	case failure.cause != nil:
+	case failure.cause != nil && ctx.Err() != nil:
 		return nil, status.Error(status.FromContextError(failure.cause).Code(), failure.Message)
 	case ch.client.isClosed():
 		return nil, status.Error(codes.Canceled, failure.Message)
@@ -102,13 +150,22 @@ func namesNamespace(ctx context.Context) bool {
 	return outgoing[namespaceHeader] != nil
 }
 
-type namespacedStream struct {
+type stubStream struct {
 	grpc.ClientStream
-	namespace string
+	channel   channel
+	ctx       context.Context // the caller's
+	namespace string          // empty: the requests stay as they are
 }
 
-func (s namespacedStream) SendMsg(request any) error {
-	return s.ClientStream.SendMsg(withNamespace(request, s.namespace))
+func (s stubStream) SendMsg(request any) error {
+	if s.namespace != "" {
+		request = withNamespace(request, s.namespace)
+	}
+	return s.ClientStream.SendMsg(request)
+}
+
+func (s stubStream) RecvMsg(response any) error {
+	return s.channel.explain(s.ctx, s.ClientStream.RecvMsg(response))
 }
 
 // withNamespace returns a request in which an absent namespace is filled in. It leaves the original as it is.

@@ -22,12 +22,12 @@ const defaultTimeout = 5 * time.Second
 
 // Config says how to reach a cluster. Every field is optional.
 type Config struct {
-	// Endpoints are HOST:PORT, separated by commas. One that can be reached is enough.
+	// Endpoints are HOST:PORT, separated by commas or white space. One that can be reached is enough.
 	// Default: HOLDFAST_ENDPOINTS, or 127.0.0.1:7400.
 	Endpoints string
 	// Namespace holds the client's keys and devices. Default: "default".
 	Namespace string
-	// Timeout limits a call or page whose context has no deadline, and the start of a watch. Default: 5 s.
+	// Timeout limits a call, a page or the start of a watch whose context has no deadline. Default: 5 s.
 	Timeout time.Duration
 	// TLS defaults to HOLDFAST_TLS_CA, _CERT, _KEY and _SERVER_NAME. Without them, only https:// uses TLS.
 	TLS *tls.Config
@@ -52,17 +52,18 @@ type Client struct {
 	backlog    backlog
 
 	// mu guards the fields below, and the mutable state of all peers, links, streams and queued calls.
-	mu           sync.Mutex
-	endpoints    []endpoint // with one entry for each address of a name
-	peers        map[string]*peer
-	links        []*link       // those that take new calls
-	linksChanged chan struct{} // closed and replaced when a link is added or a connection fails
-	hasConnected bool
-	turn         int // spreads the calls that any node can serve
-	shards       shardMap
-	session      session
-	writes       writeLog
-	clock        clock // of the group that answered last
+	mu             sync.Mutex
+	endpoints      []endpoint // with one entry for each address of a name
+	peers          map[string]*peer
+	links          []*link       // those that take new calls
+	linksChanged   chan struct{} // closed and replaced when a link is added or a connection fails
+	hasConnected   bool
+	disconnectedAt time.Time // when the client has last lost a stream
+	turn           int       // spreads the calls that any node can serve
+	shards         shardMap
+	session        session
+	writes         writeLog
+	clock          clock // of the group that answered last
 }
 
 // Connect checks the configuration, and connects in the background.

@@ -235,8 +235,7 @@ type DeviceChange struct {
 }
 
 // WatchDevice yields what has changed in a section since a point, if anything, and then each change. Changes close
-// together may come as one. It fails if no node begins it within Config.Timeout; after that it outlasts any outage. It
-// ends with an error, as Watch does.
+// together may come as one. It waits for a node, outlasts outages and ends with an error as Watch does.
 func (c *Client) WatchDevice(ctx context.Context, name string, options DeviceWatch) iter.Seq2[DeviceChange, error] {
 	return func(yield func(DeviceChange, error) bool) {
 		if failure := cmp.Or(

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
@@ -29,6 +29,7 @@ const (
 // dialer makes the gRPC connection to one address.
 type dialer struct {
 	options    []grpc.DialOption
+	transport  credentials.TransportCredentials
 	usesTLS    bool
 	serverName string // replaces the host when a certificate is checked
 	apiToken   *reloading[string]
@@ -45,7 +46,6 @@ func newDialer(config Config, demandsTLS bool, userOptions []grpc.DialOption) (*
 			// With windows that adapt, gRPC pings after nearly every response, which doubles the node's reads.
 			grpc.WithStaticStreamWindowSize(1 << 20),
 			grpc.WithStaticConnWindowSize(16 << 20),
-			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		},
 	}
 	if err := d.addCredentials(config, variables); err != nil {
@@ -67,7 +67,7 @@ func (d *dialer) addCredentials(config Config, variables tlsVariables) (err erro
 		if config.Token != "" {
 			return invalid("Token is only sent over TLS: set Config.TLS or HOLDFAST_TLS_CA too")
 		}
-		d.options = append(d.options, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		d.transport = insecure.NewCredentials()
 		d.apiToken, err = newReloading(func() (string, error) { return "", nil })
 		return err
 	}
@@ -84,9 +84,8 @@ func (d *dialer) addCredentials(config Config, variables tlsVariables) (err erro
 	if err != nil {
 		return err
 	}
-	d.options = append(d.options,
-		grpc.WithTransportCredentials(tlsCredentials{TransportCredentials: credentials.NewTLS(nil), config: tlsConfig}),
-		grpc.WithPerRPCCredentials(tokenCredentials{token: d.apiToken}))
+	d.transport = tlsCredentials{TransportCredentials: credentials.NewTLS(nil), config: tlsConfig}
+	d.options = append(d.options, grpc.WithPerRPCCredentials(tokenCredentials{token: d.apiToken}))
 	return nil
 }
 
@@ -94,8 +93,36 @@ func (d *dialer) dial(to endpoint, overrides ...grpc.DialOption) (*grpc.ClientCo
 	address := resolver.Address{Addr: to.address, ServerName: cmp.Or(d.serverName, to.name)}
 	fixed := manual.NewBuilderWithScheme("holdfast")
 	fixed.InitialState(resolver.State{Addresses: []resolver.Address{address}})
-	options := slices.Concat([]grpc.DialOption{grpc.WithResolvers(fixed)}, d.options, overrides)
-	return grpc.NewClient("holdfast:///nodes", options...)
+	own := []grpc.DialOption{
+		grpc.WithResolvers(fixed),
+		grpc.WithTransportCredentials(&singleConnection{TransportCredentials: d.transport}),
+	}
+	return grpc.NewClient("holdfast:///nodes", slices.Concat(own, d.options, overrides)...)
+}
+
+var errReconnected = errors.New("the connection was closed before the call was sent")
+
+// singleConnection keeps gRPC from reconnecting by itself. By then the address may lead to another cluster, and only a
+// new link would check that.
+type singleConnection struct {
+	credentials.TransportCredentials
+	isUsed atomic.Bool
+}
+
+func (s *singleConnection) ClientHandshake(
+	ctx context.Context, name string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	if s.isUsed.Swap(true) {
+		return nil, nil, errReconnected
+	}
+	return s.TransportCredentials.ClientHandshake(ctx, name, conn)
+}
+
+func (s *singleConnection) Clone() credentials.TransportCredentials { return s }
+
+// neededNewConnection reports whether singleConnection has refused a call. gRPC keeps only the text of the error.
+func neededNewConnection(err error) bool {
+	return err != nil && strings.Contains(err.Error(), errReconnected.Error())
 }
 
 // tlsMismatch returns an error if a connection has failed because only one side uses TLS, and otherwise nil.

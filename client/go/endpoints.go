@@ -23,20 +23,17 @@ type endpoint struct {
 
 // parseEndpoints reads a list of endpoints, and reports whether one of them asks for TLS.
 func parseEndpoints(text string) (endpoints []endpoint, demandsTLS bool, err error) {
-	for i, written := range strings.Split(text, ",") {
-		written = strings.TrimSpace(written)
-		if written == "" {
-			continue
-		}
+	for i, written := range strings.Fields(strings.ReplaceAll(text, ",", " ")) {
 		match := endpointPattern.FindStringSubmatch(written)
 		if match == nil { // The endpoint is not quoted, because it may hold a password.
 			return nil, false, invalid("endpoint %d is not HOST:PORT, such as cache-1:7400 or [::1]:7400", i+1)
 		}
 		part := func(name string) string { return match[endpointPattern.SubexpIndex(name)] }
-		if port, err := strconv.ParseUint(part("port"), 10, 16); err != nil || port == 0 {
+		port, err := strconv.ParseUint(part("port"), 10, 16)
+		if err != nil || port == 0 {
 			return nil, false, invalid("the port of endpoint %d must be between 1 and 65535", i+1)
 		}
-		address := part("host") + ":" + part("port")
+		address := part("host") + ":" + strconv.FormatUint(port, 10)
 		endpoints = append(endpoints, endpoint{address: address, name: address})
 		demandsTLS = demandsTLS || part("tls") != ""
 	}

@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
@@ -40,10 +39,13 @@ type fakeCluster struct {
 }
 
 type fakeNode struct {
-	id       uint32
-	listener *bufconn.Listener
+	id uint32
 
 	mu          sync.Mutex
+	server      *grpc.Server
+	listener    *bufconn.Listener
+	stalledTill time.Time // until then it reads nothing, not even on the level of HTTP/2
+	isDown      bool      // it refuses connections
 	welcome     *pb.Welcome
 	isFrozen    bool
 	isBlackHole bool
@@ -70,16 +72,63 @@ func inCluster(t *testing.T, test func(*testing.T, *fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := &fakeCluster{t: t, nodes: map[uint32]*fakeNode{}}
 		for id := uint32(1); id <= 3; id++ {
-			node := &fakeNode{id: id, listener: bufconn.Listen(1 << 20), welcome: newWelcome(id)}
+			node := &fakeNode{id: id, welcome: newWelcome(id)}
 			cluster.nodes[id] = node
-			server := grpc.NewServer(
-				grpc.UnknownServiceHandler(node.serve),
-				grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
-			go server.Serve(node.listener)
-			t.Cleanup(server.Stop)
+			node.listen(t)
 		}
 		test(t, cluster)
 	})
+}
+
+// listen starts the server that gets the node's new connections.
+func (n *fakeNode) listen(t *testing.T) {
+	n.listener = bufconn.Listen(1 << 20)
+	n.server = grpc.NewServer(grpc.UnknownServiceHandler(n.serve))
+	go n.server.Serve(n.listener)
+	t.Cleanup(n.server.Stop)
+}
+
+func (n *fakeNode) accept(ctx context.Context) (net.Conn, error) {
+	n.mu.Lock()
+	listener, isDown := n.listener, n.isDown
+	n.mu.Unlock()
+	if isDown {
+		return nil, errors.New("connection refused")
+	}
+	conn, err := listener.DialContext(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stalling := &stallingConn{Conn: conn, node: n}
+	stalling.closed, stalling.close = context.WithCancel(context.Background())
+	return stalling, nil
+}
+
+// stallingConn is the client's end of a connection. It holds back what the client writes while the node is stalled.
+type stallingConn struct {
+	net.Conn
+	node   *fakeNode
+	closed context.Context
+	close  context.CancelFunc
+}
+
+func (c *stallingConn) Write(data []byte) (int, error) {
+	c.node.mu.Lock()
+	stall := time.Until(c.node.stalledTill)
+	c.node.mu.Unlock()
+	if stall > 0 && !sleep(c.closed, stall) {
+		return 0, net.ErrClosed
+	}
+	return c.Conn.Write(data)
+}
+
+func (c *stallingConn) Close() error {
+	c.close()
+	return c.Conn.Close()
+}
+
+func stalledFor(stall time.Duration) func(*fakeNode) {
+	return func(n *fakeNode) { n.stalledTill = time.Now().Add(stall) }
 }
 
 func addressOf(node uint32) string { return fmt.Sprintf("192.0.2.%d:7400", node) }
@@ -130,9 +179,13 @@ func frozen(n *fakeNode)     { n.isFrozen = true }
 func blackHole(n *fakeNode)  { n.isBlackHole = true }
 func oldRelease(n *fakeNode) { n.welcome.Forwards = false }
 
-// connect returns a client whose only endpoint is this node, once it has all the streams that it can get.
-func (f *fakeCluster) connect(endpoint uint32) *Client {
-	client, err := Connect(Config{Endpoints: addressOf(endpoint), Namespace: testNamespace}, grpc.WithContextDialer(f.dial))
+// connect returns a client whose endpoints are these nodes, once it has all the streams that it can get.
+func (f *fakeCluster) connect(nodes ...uint32) *Client {
+	endpoints := ""
+	for _, node := range nodes {
+		endpoints += addressOf(node) + ","
+	}
+	client, err := Connect(Config{Endpoints: endpoints, Namespace: testNamespace}, grpc.WithContextDialer(f.dial))
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -144,14 +197,14 @@ func (f *fakeCluster) connect(endpoint uint32) *Client {
 func (f *fakeCluster) dial(ctx context.Context, address string) (net.Conn, error) {
 	if address == addressOf(balancer) {
 		turn := f.balanced.Add(1) - 1
-		return f.nodes[turn%3+1].listener.DialContext(ctx)
+		return f.nodes[turn%3+1].accept(ctx)
 	}
 	for id, node := range f.nodes {
 		node.mu.Lock()
 		isReachable := address == addressOf(id) && !node.isBlackHole && !node.isFrozen
 		node.mu.Unlock()
 		if isReachable {
-			return node.listener.DialContext(ctx)
+			return node.accept(ctx)
 		}
 	}
 	<-ctx.Done()

@@ -6,6 +6,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
@@ -14,6 +18,10 @@ const (
 	avoidFor = 5 * time.Second
 	// rebalanceAfter is the least age of a stream that is replaced in the hope of another node.
 	rebalanceAfter = 2 * time.Second
+
+	healthCheckMethod   = "/grpc.health.v1.Health/Check"
+	healthCheckInterval = 2 * time.Second
+	healthCheckTimeout  = 15 * time.Second
 )
 
 // link is one connection to a node. A node that was given up gets a new one, because a load balancer may then choose
@@ -34,11 +42,11 @@ type link struct {
 	retired      chan struct{} // closed when the link takes no new calls
 	watchers     int           // gRPC calls that may be silent for long
 	awaited      int           // unary gRPC calls
-	released     chan struct{}
+	timedCalls   int           // calls of generated stubs that have a deadline
 }
 
 func (c *Client) newLink(address string, conn *grpc.ClientConn) *link {
-	l := &link{client: c, address: address, conn: conn, retired: make(chan struct{}), released: make(chan struct{}, 1)}
+	l := &link{client: c, address: address, conn: conn, retired: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(c.lifetime)
 	c.goroutines.Go(l.closeWhenUnused)
 	return l
@@ -49,8 +57,25 @@ func (l *link) publish() {
 	c := l.client
 	if !l.isRetired && !slices.Contains(c.links, l) {
 		c.links = append(c.links, l)
+		c.goroutines.Go(l.retireWithConnection)
 	}
 	c.notifyLinksChanged()
+}
+
+// retireWithConnection retires the link when its connection takes no more calls. After a proxy's GOAWAY the stream
+// would still work, but no other call would.
+func (l *link) retireWithConnection() {
+	if !l.conn.WaitForStateChange(l.ctx, connectivity.Ready) {
+		return
+	}
+	l.client.mu.Lock()
+	defer l.client.mu.Unlock()
+	why := refusal(pb.Reason_REASON_STOPPED, "the connection to %s was closed", l.address)
+	if l.stream == nil {
+		l.drop(why)
+	} else {
+		l.retire(why)
+	}
 }
 
 // retire lets the calls that were sent finish. All others go elsewhere.
@@ -122,7 +147,6 @@ func (l *link) release(need reliance, hasNodeFailed bool) {
 	if hasNodeFailed {
 		l.avoid(time.Now())
 	}
-	signal(l.released)
 }
 
 // bind returns a context that also ends when the link is dropped.
@@ -146,20 +170,29 @@ func (l *link) explain(err error) *Error {
 	return failure
 }
 
+// closeWhenUnused closes the connection of a dropped link once the calls of generated stubs have ended. Nobody would
+// retry them, so a silent node is awaited for as long as one of them has a deadline.
 func (l *link) closeWhenUnused() {
 	defer l.conn.Close()
-	c := l.client
 	<-l.ctx.Done()
-	for !c.isClosed() {
-		c.mu.Lock()
-		isUnused := l.watchers == 0 && l.awaited == 0
-		c.mu.Unlock()
-		if isUnused {
-			return
-		}
-		select {
-		case <-l.released:
-		case <-c.lifetime.Done():
-		}
+	isSilent := false
+	for l.isNeeded(isSilent) && sleep(l.client.lifetime, healthCheckInterval) {
+		isSilent = l.isNeeded(false) && l.isSilent()
 	}
+}
+
+// isNeeded reports whether a call still waits for the connection. It takes the lock.
+func (l *link) isNeeded(isSilent bool) bool {
+	l.client.mu.Lock()
+	defer l.client.mu.Unlock()
+	return l.timedCalls > 0 || !isSilent && l.watchers+l.awaited > 0
+}
+
+// isSilent reports whether a health check gets no answer at all. gRPC's keepalive cannot do this job, because it would
+// end the calls with a deadline too.
+func (l *link) isSilent() bool {
+	ctx, cancel := context.WithTimeout(l.client.lifetime, max(healthCheckTimeout, l.client.config.Timeout))
+	defer cancel()
+	err := l.conn.Invoke(ctx, healthCheckMethod, &emptypb.Empty{}, &emptypb.Empty{}, grpc.WaitForReady(false))
+	return status.Code(err) == codes.DeadlineExceeded
 }

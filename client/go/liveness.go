@@ -5,9 +5,10 @@ import "time"
 const (
 	pingAfter      = 200 * time.Millisecond
 	pongWait       = 500 * time.Millisecond
-	maxPongWait    = 16 * time.Second // enough for the largest value at 100 kB/s
+	maxPongWait    = maxCallTime // so that a message may take as long as its call allows
 	idlePingAfter  = 2 * time.Second
-	idlePongWait   = 2 * time.Second // longer, because all watches at the node then have to move
+	idlePongWait   = 2 * time.Second  // longer, because all watches at the node then have to move
+	keepAliveAfter = 10 * time.Second // on an unused stream
 	lossesExpireIn = 10 * time.Second
 	// bytesPerRoundTrip is the least that flow control lets a client send: half of a node's window.
 	bytesPerRoundTrip = 128 << 10
@@ -71,14 +72,13 @@ func (l *liveness) excuse(pause time.Duration) {
 }
 
 func (l *liveness) wait() time.Duration {
-	return min(max(pongWait, 4*l.roundTrip)<<min(l.losses, 5), maxPongWait)
+	return min(max(pongWait, 4*l.roundTrip)<<min(l.losses, 11), maxPongWait)
 }
 
 // startPing reports whether a ping must be sent now.
 func (l *liveness) startPing(now time.Time, need reliance) bool {
-	silence := now.Sub(l.silentSince)
-	isDue := need == awaiting && silence >= pingAfter || need == watched && silence >= idlePingAfter
-	if !isDue || l.awaitsPong() {
+	limit := [...]time.Duration{unused: keepAliveAfter, watched: idlePingAfter, awaiting: pingAfter}[need]
+	if now.Sub(l.silentSince) < limit || l.awaitsPong() {
 		return false
 	}
 	l.pingedAt = now

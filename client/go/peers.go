@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	firstConnectTimeout = 5 * time.Second
+	// A client with the default timeout has time for a second connection, in case a proxy leads the first to a frozen node.
+	firstConnectTimeout = 2500 * time.Millisecond
 	minConnectTimeout   = time.Second
-	maxConnectTimeout   = 20 * time.Second
+	maxConnectTimeout   = 16 * time.Second // less than gRPC's own limit, whose error would look like a refusal
 
 	minReconnectPause  = 25 * time.Millisecond
 	maxEndpointPause   = 400 * time.Millisecond
@@ -26,7 +27,9 @@ type peer struct {
 	endpoint
 	failure        *Error // of the last attempt to connect; nil if that succeeded
 	hasTLSMismatch bool
-	origin         origin // of the node that answers there
+	isSilent       bool // the failure is a timeout
+	wasTried       bool
+	origin         origin // what the last attempt has found; not known if it got no welcome
 	losses         int    // streams given up for silence, in a row
 	connectTimeout time.Duration
 }
@@ -114,6 +117,7 @@ func (c *Client) connect(p *peer) time.Duration {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.disconnectedAt = time.Now()
 	p.losses = 0
 	if l.stream.wasSilent {
 		p.losses = l.stream.liveness.losses + 1
@@ -134,15 +138,16 @@ func (c *Client) establish(p *peer, l *link) *Error {
 			p.connectTimeout = min(max(4*time.Since(began), minConnectTimeout), maxConnectTimeout)
 			return c.admit(p, opened)
 		}
-		if time.Since(began) >= p.connectTimeout {
-			p.connectTimeout = min(2*p.connectTimeout, maxConnectTimeout)
-			return failure
-		}
 		c.mu.Lock()
-		isRefused := c.isEndpoint(p) && l.conn.GetState() == connectivity.Ready && !p.origin.isForeignTo(c.session.origin)
+		p.wasTried = true
+		p.origin = origin{}
+		isSilent := failure.Reason == pb.Reason_REASON_DEADLINE
+		isRefused := !isSilent && c.isEndpoint(p) && l.conn.GetState() == connectivity.Ready
 		if isRefused {
 			p.failure = nil
 			l.publish()
+		} else if isSilent {
+			p.connectTimeout = min(2*p.connectTimeout, maxConnectTimeout)
 		}
 		c.mu.Unlock()
 		if !isRefused || !sleep(l.ctx, backoff(attempt, minReconnectPause, maxMapAddressPause)) {
@@ -156,7 +161,8 @@ func (c *Client) admit(p *peer, s *stream) *Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	welcome := s.welcome
-	p.origin = origin{cluster: welcome.ClusterId, incarnation: welcome.Incarnation}
+	p.wasTried = true
+	p.origin = s.origin
 	if p.origin != c.session.origin {
 		if !c.shouldFollow(p) {
 			return refusal(pb.Reason_REASON_STOPPED, "%s belongs to cluster %q (incarnation %d), not to %q (%d)", p.name,
@@ -188,14 +194,13 @@ func (c *Client) noteConnectFailure(p *peer, failure *Error) {
 	mismatch := c.dialer.tlsMismatch(c.lifetime, p.endpoint, failure)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isNews := p.failure == nil || p.hasTLSMismatch != (mismatch != nil)
+	isSilent := failure.Reason == pb.Reason_REASON_DEADLINE
+	isNews := p.failure == nil || p.isSilent != isSilent || p.hasTLSMismatch != (mismatch != nil)
 	p.failure = failure
+	p.isSilent = isSilent
 	p.hasTLSMismatch = mismatch != nil
 	if mismatch != nil {
 		p.failure = mismatch
-	}
-	if !p.origin.isForeignTo(c.session.origin) {
-		p.origin = origin{} // A node that is gone no longer counts for the session's cluster.
 	}
 	if isNews {
 		c.notifyLinksChanged()

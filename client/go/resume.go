@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// firstResponseWait is how long a node has to begin a watch. It doubles twice.
+	// firstResponseWait is how long a node has to begin a watch. It doubles with each timeout in a row, up to 64 s.
 	firstResponseWait = 2 * time.Second
 	forever           = time.Duration(math.MaxInt64)
 )
@@ -38,6 +38,7 @@ type watch[Response any] struct {
 
 	patience time.Duration // how much longer it may wait in vain; forever once it has caught up
 	failures int           // since the last response
+	timeouts int           // since the last response
 	link     *link         // the last one used
 }
 
@@ -45,6 +46,9 @@ type watch[Response any] struct {
 func (w *watch[Response]) run(ctx context.Context) *Error {
 	c := w.client
 	w.patience = c.config.Timeout
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
+		w.patience = time.Until(deadline)
+	}
 	var reported *Error
 	for {
 		failure := w.follow(ctx)
@@ -65,12 +69,12 @@ func (w *watch[Response]) run(ctx context.Context) *Error {
 		switch {
 		case c.isClosed():
 			return closedError()
-		case ctx.Err() != nil:
-			return interrupted(ctx.Err(), "while the watch was running")
-		case w.patience <= 0:
+		case w.patience <= 0 || w.patience != forever && ctx.Err() == context.DeadlineExceeded:
 			reported = reported.withOutcome(Refused)
 			reported.cause = context.DeadlineExceeded
 			return reported
+		case ctx.Err() != nil:
+			return interrupted(ctx.Err(), "while the watch was running")
 		}
 	}
 }
@@ -109,7 +113,7 @@ func (w *watch[Response]) follow(ctx context.Context) *Error {
 	defer cancel()
 
 	began = time.Now()
-	timer := time.AfterFunc(min(firstResponseWait<<min(w.failures, 2), w.patience), cancel)
+	timer := time.AfterFunc(min(firstResponseWait<<min(w.timeouts, 5), w.patience), cancel)
 	defer timer.Stop()
 	responses, err := w.open(ctx, l.conn)
 	for err == nil {
@@ -119,6 +123,7 @@ func (w *watch[Response]) follow(ctx context.Context) *Error {
 		}
 		timer.Stop()
 		w.failures = 0
+		w.timeouts = 0
 		switch w.progress(response) {
 		case caughtUp:
 			w.patience = forever
@@ -133,8 +138,9 @@ func (w *watch[Response]) follow(ctx context.Context) *Error {
 	}
 	w.spend(time.Since(began))
 	if !timer.Stop() {
+		w.timeouts++
 		return refusal(pb.Reason_REASON_DEADLINE,
-			"the watch at %s has not caught up in time: see whether each shard has a majority, or raise Config.Timeout for a slow link",
+			"the watch at %s has not caught up in time: see whether each shard has a majority, or allow more time for a slow link",
 			l.address)
 	}
 	failure = l.explain(err)

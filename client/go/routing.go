@@ -72,7 +72,7 @@ func (c *Client) nextLink(isSuitable func(*link) bool) *link {
 }
 
 // acquireAnyLink waits for a link, which the caller must release. With failFast it does not wait once all endpoints
-// have failed. It takes the lock.
+// have refused. It takes the lock.
 func (c *Client) acquireAnyLink(ctx context.Context, failed *link, need reliance, failFast bool) (*link, *Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -87,7 +87,7 @@ func (c *Client) acquireAnyLink(ctx context.Context, failed *link, need reliance
 		if ctx.Err() != nil {
 			return nil, c.unreachable(ctx.Err())
 		}
-		if failFast && c.allEndpoints(func(p *peer) bool { return p.failure != nil }) {
+		if failFast && c.allEndpoints(func(p *peer) bool { return p.failure != nil && !p.isSilent }) {
 			return nil, c.unreachable(nil)
 		}
 		changed := c.linksChanged

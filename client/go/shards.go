@@ -135,3 +135,16 @@ func (m *shardMap) locate(position []byte) *shard {
 	}
 	return m.shards[index]
 }
+
+// addresses returns the address of each node in the map once.
+func (m *shardMap) addresses() []string {
+	var all []string
+	for _, each := range m.shards {
+		for _, replica := range each.replicas {
+			if replica.Address != "" && !slices.Contains(all, replica.Address) {
+				all = append(all, replica.Address)
+			}
+		}
+	}
+	return all
+}

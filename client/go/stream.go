@@ -52,7 +52,7 @@ type sentOperation struct {
 	lane  *lane
 }
 
-// openStream connects, and waits for the node's welcome. name is the address for messages.
+// openStream connects, and waits for the node's welcome. Each of the two steps has the timeout. name is the address for messages.
 func openStream(l *link, name string, timeout time.Duration) (*stream, *Error) {
 	s := &stream{
 		client:      l.client,
@@ -66,7 +66,12 @@ func openStream(l *link, name string, timeout time.Duration) (*stream, *Error) {
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	timer := time.AfterFunc(timeout, cancel)
-	err := s.greet(ctx)
+	var err error
+	s.rpc, err = pb.NewCacheClient(l.conn).Stream(ctx, grpc.WaitForReady(false), grpc.MaxCallRecvMsgSize(maxResponseBytes))
+	if err == nil && timer.Stop() {
+		timer.Reset(timeout)
+		err = s.greet()
+	}
 	if !timer.Stop() {
 		return nil, refusal(pb.Reason_REASON_DEADLINE, "%s has not answered within %v", name, timeout)
 	}
@@ -77,11 +82,7 @@ func openStream(l *link, name string, timeout time.Duration) (*stream, *Error) {
 	return s, nil
 }
 
-func (s *stream) greet(ctx context.Context) (err error) {
-	s.rpc, err = pb.NewCacheClient(s.link.conn).Stream(ctx, grpc.WaitForReady(false), grpc.MaxCallRecvMsgSize(maxResponseBytes))
-	if err != nil {
-		return err
-	}
+func (s *stream) greet() error {
 	sentAt := time.Now()
 	// If this fails, Recv has the reason.
 	_ = s.rpc.Send(&pb.StreamRequest{Hello: &pb.Hello{Session: s.client.writes.sessionID, Client: "holdfast-go"}})
@@ -93,7 +94,7 @@ func (s *stream) greet(ctx context.Context) (err error) {
 		s.welcome = response.Welcome
 	}
 	s.node = s.welcome.Node
-	s.origin = origin{cluster: s.welcome.ClusterId, incarnation: s.welcome.Incarnation}
+	s.origin = welcomeOrigin(s.welcome)
 	s.forwards = s.welcome.Forwards
 	s.window.limit = int(s.welcome.FramesInFlightMax)
 	roundTrip := time.Since(sentAt)

@@ -347,8 +347,8 @@ func TestAFarNodeGetsTimeToReadALargeFrame(t *testing.T) {
 	})
 }
 
-func TestTheWaitForAPongDoublesUntilTheLargestValuePassesASlowLink(t *testing.T) {
-	for losses, ms := range []time.Duration{500, 1000, 2000, 4000, 8000, 16000, 16000} {
+func TestTheWaitForAPongDoublesWithEachLoss(t *testing.T) {
+	for losses, ms := range []time.Duration{500, 1000, 2000, 4000, 8000, 16000, 32000, 64000} {
 		l := liveness{roundTrip: time.Millisecond}
 		l.allowFor(losses, time.Time{})
 		equal(t, "the wait", l.wait(), ms*time.Millisecond)

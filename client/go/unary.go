@@ -26,6 +26,8 @@ type unaryAttempt struct {
 	timeout time.Duration
 	token   *pb.Token // for a read at the level Session
 	claims  uint64    // session.claims when it began
+	// mayCrossOver: it repeats a write in doubt, on a link whose node has not named its cluster.
+	mayCrossOver bool
 }
 
 // attemptUnary makes an attempt on the call's route.
@@ -46,17 +48,38 @@ func (c *Client) attemptUnary(ctx context.Context, k *call) *Error {
 	a.ctx, cancel = a.link.bind(ctx)
 	defer cancel()
 
-	exchange := k.exchange
-	if exchange == nil {
-		exchange = (*unaryAttempt).sendOperation
-	}
-	header, failure := exchange(a)
+	header, failure := a.exchange()
 	if failure != nil && failure.Details == nil && ctx.Err() != nil {
 		failure = interrupted(ctx.Err(), "while the call waited for "+a.link.address).withOutcome(failure.Outcome)
 	}
 	a.link.release(awaiting, failure != nil && failure.cause == nil && failure.blamesNode())
 	a.end(header, failure)
 	return failure
+}
+
+func (a *unaryAttempt) exchange() (*pb.Header, *Error) {
+	if a.mayCrossOver {
+		if failure := a.checkCluster(); failure != nil {
+			return nil, failure
+		}
+	}
+	if a.call.exchange != nil {
+		return a.call.exchange(a)
+	}
+	return a.sendOperation()
+}
+
+// checkCluster reads any key, because the token of the answer names the node's cluster.
+func (a *unaryAttempt) checkCluster() *Error {
+	request := &pb.GetRequest{Key: a.client.keyMessage([]byte("-")), Get: Any.operation().Get}
+	response := &pb.GetResponse{}
+	if failure := a.invoke(pb.Cache_Get_FullMethodName, request, response); failure != nil {
+		return failure
+	}
+	if !tokenOrigin(response.GetHeader().GetToken()).fits(a.call.origin) {
+		return a.call.endInDoubt()
+	}
+	return nil
 }
 
 // beginUnary takes the lock. It routes the call again, because that may have waited long for its slot.
@@ -79,6 +102,10 @@ func (c *Client) beginUnary(ctx context.Context, k *call) (*unaryAttempt, *Error
 		if a.token = c.session.token(k.reads); a.token == nil {
 			k.setLevel(Linearizable)
 		}
+	}
+	if k.isWrite {
+		a.mayCrossOver = a.link.stream == nil && k.isInDoubt() && k.origin.isKnown()
+		k.origin = c.session.origin
 	}
 	a.timeout = firstUnaryTimeout
 	if s := a.link.stream; s != nil {

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
@@ -24,6 +26,16 @@ type vectors struct {
 		TLS       bool
 	}
 	RefusedEndpoints []string `json:"refused_endpoints"`
+	Following        []struct {
+		Name, Own, Follow  string
+		Endpoints, Learned []string
+		SilentS            time.Duration `json:"silent_s"`
+	}
+	Names []struct {
+		Own       string
+		Addresses []string
+		CountsAs  string `json:"counts_as"`
+	}
 }
 
 func readVectors(t *testing.T) (all vectors) {
@@ -61,5 +73,34 @@ func TestEndpointsMatchTheVectors(t *testing.T) {
 		if _, _, err := parseEndpoints(text); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q gives the error %v", text, err)
 		}
+	}
+}
+
+// parseOrigin reads NAME/INCARNATION. Any other text is the zero value.
+func parseOrigin(text string) origin {
+	name, incarnation, isCluster := strings.Cut(text, "/")
+	if !isCluster {
+		return origin{}
+	}
+	return origin{cluster: name, incarnation: must(strconv.ParseUint(incarnation, 10, 64))}
+}
+
+func parseOrigins(own string, texts []string) (found []origin) {
+	for _, text := range texts {
+		found = append(found, parseOrigin(strings.ReplaceAll(text, "untried", own)))
+	}
+	return found
+}
+
+func TestFollowingMatchesTheVectors(t *testing.T) {
+	all := readVectors(t)
+	for _, vector := range all.Following {
+		endpoints, learned := parseOrigins(vector.Own, vector.Endpoints), parseOrigins(vector.Own, vector.Learned)
+		followed := clusterToFollow(parseOrigin(vector.Own), endpoints, learned, vector.SilentS*time.Second)
+		equal(t, "the cluster to follow when "+vector.Name, followed, parseOrigin(vector.Follow))
+	}
+	for _, vector := range all.Names {
+		found := clusterOfName(parseOrigin(vector.Own), parseOrigins(vector.Own, vector.Addresses))
+		equal(t, "the cluster of "+strings.Join(vector.Addresses, ", "), found, parseOrigin(vector.CountsAs))
 	}
 }

@@ -18,8 +18,8 @@ const prefixWatchSilence = 8 * time.Second
 type Changes = *pb.WatchPrefixResponse
 
 // Watch yields a snapshot of the keys with a prefix, and then each change once. Before its first CaughtUp it waits
-// in vain for at most Config.Timeout; after that it outlasts any outage. It ends with an error, even when the context
-// ends, the client is closed, or the cluster refuses it.
+// in vain for at most Config.Timeout, unless the context has a deadline. After that it outlasts any outage. It ends with
+// an error, even when the context ends, the client is closed, or the cluster refuses it.
 //
 // A read at the level Session is never older than what a watch of the same client has yielded.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Changes, error] {

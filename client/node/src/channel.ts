@@ -26,10 +26,11 @@ type Parent = Parameters<ChannelInterface["createCall"]>[3];
 const POLL_MS = 5;
 const TIMER_MS_MAX = 2 ** 31 - 1;
 
-/** Waits for a link within the client's timeout. Throws a HoldfastError. */
-export async function waitForLink(cluster: Cluster, isWanted = () => true): Promise<Link> {
+/** Waits for a link until the deadline, or without one for the client's timeout. Throws a HoldfastError. */
+export async function waitForLink(cluster: Cluster, deadline = Infinity, isWanted = () => true): Promise<Link> {
   const { nodes, settings } = cluster;
   const began = performance.now();
+  const limit = deadline === Infinity ? began + settings.timeoutMs : deadline;
   const release = cluster.hold(() => {});
   try {
     for (let now = began; ; now = performance.now()) {
@@ -37,7 +38,7 @@ export async function waitForLink(cluster: Cluster, isWanted = () => true): Prom
       if (link) return link;
       const failure = cluster.isClosed ? CLOSED : nodes.rejectionSince(began);
       if (failure) throw toError(failure, "REFUSED");
-      if (now - began >= settings.timeoutMs || !isWanted()) throw toError(nodes.unreachable());
+      if (now >= limit || !isWanted()) throw toError(nodes.unreachable());
       await new Promise((resolve) => setTimeout(resolve, POLL_MS));
     }
   } finally {
@@ -129,7 +130,7 @@ class StubCall implements GrpcCall {
     this.release = this.cluster.hold(() => {});
     this.open(metadata.clone()).catch((error) => {
       const code = error.reason === "UNAUTHENTICATED" ? status.UNAUTHENTICATED : status.UNAVAILABLE;
-      this.cancelWithStatus(code, error.message);
+      this.cancelWithStatus(performance.now() >= this.deadline ? status.DEADLINE_EXCEEDED : code, error.message);
     });
   }
 
@@ -170,11 +171,14 @@ class StubCall implements GrpcCall {
   }
 
   private async open(metadata: Metadata): Promise<void> {
+    const { nodes } = this.cluster;
+    const intended = nodes.origin;
     if (this.credentials) {
       metadata.merge(await this.credentials.generateMetadata({ method_name: this.path, service_url: "" }));
     }
-    const link = await waitForLink(this.cluster, () => !this.ending);
+    const link = await waitForLink(this.cluster, this.deadline, () => !this.ending);
     if (this.ending) return;
+    if (intended && intended !== nodes.origin) throw new Error("the cluster was replaced before the call was sent");
     const listener = {
       onHeaders: (headers: IncomingHttpHeaders) => process.nextTick(() => this.deliverHeaders(headers)),
       onMessage: (message: Buffer) => {

@@ -12,7 +12,7 @@ export interface Endpoint extends Address {
   readonly demandsTls: boolean;
 }
 
-const SCHEME = /(?:(?:http|grpc)(?<secure>s)?:\/\/|dns:\/\/\/|dns:|ipv4:|ipv6:)?/;
+const SCHEME = /(?:(?:http|grpc)(?<secure>s)?:\/\/|dns:\/*|ipv4:|ipv6:)?/;
 const HOST = /(?:(?<name>[\w.-]+)|\[(?<ipv6>[\w:.%-]+)\])/;
 const ENDPOINT = new RegExp(`^${SCHEME.source}${HOST.source}:(?<port>\\d+)/?$`, "i");
 

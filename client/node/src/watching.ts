@@ -9,7 +9,7 @@ import { clearTimeout, setImmediate, setTimeout } from "./timers";
 import type { CallOptions } from "./types";
 
 const FIRST_RESPONSE_MS = 2000;
-const FIRST_RESPONSE_MS_MAX = 7000;
+const FIRST_RESPONSE_MS_MAX = 64_000;
 const STALLED = refusal(
   "DEADLINE",
   "the watch has not caught up within the timeout: see whether each shard has a majority",
@@ -34,7 +34,8 @@ export class Watch<Response> {
   private readonly began = performance.now();
   private deadline: number;
   private failures = 0;
-  private calls = 0;
+  /** Calls in a row that were given up for their silence. */
+  private stalls = 0;
 
   constructor(
     private readonly cluster: Cluster,
@@ -108,7 +109,7 @@ export class Watch<Response> {
       },
     });
     this.exchange = exchange;
-    let patienceMs = Math.min(FIRST_RESPONSE_MS * 2 ** this.calls++, FIRST_RESPONSE_MS_MAX);
+    let patienceMs = Math.min(FIRST_RESPONSE_MS * 2 ** this.stalls, FIRST_RESPONSE_MS_MAX);
     while (!this.isOver) {
       const leftMs = this.deadline - performance.now();
       if (!messages.length && !ending) {
@@ -120,12 +121,13 @@ export class Watch<Response> {
       const response = subject.decode(message);
       const standing = subject.standing(response);
       const budgetMs = { started: Infinity, progress: leftMs, waiting: this.deadline - performance.now() }[standing];
-      if (standing === "started") this.calls = 0;
+      this.stalls = 0;
       this.failures = 0;
       patienceMs = subject.silenceMs;
       yield response;
       this.deadline = performance.now() + budgetMs; // the caller's time does not count
     }
+    if (!ending) this.stalls++;
     const failure = ending ?? STALLED;
     exchange.cancel();
     return failure;

@@ -95,10 +95,11 @@ class Frame {
 }
 
 /**
- * Starts nodes and a client of the first. Node 1 leads the shards of "shop": group 1 below "m", and group 2.
+ * Starts nodes and a client of the first `endpointCount` of them.
+ * Node 1 leads the shards of "shop": group 1 below "m", and group 2.
  * isBalanced: the map has no addresses, so to the client its endpoint is a load balancer.
  */
-async function start(context, { count = 1, isBalanced = false, ...options } = {}) {
+async function start(context, { count = 1, endpointCount = 1, isBalanced = false, ...options } = {}) {
   const cluster = {
     map() {
       const replicas = nodes.map(({ id, address }) => ({ node: id, address: isBalanced ? "" : address }));
@@ -113,7 +114,8 @@ async function start(context, { count = 1, isBalanced = false, ...options } = {}
   };
   const nodes = Array.from({ length: count }, (_, at) => new FakeNode(at + 1, cluster));
   for (const node of nodes) await node.start();
-  const client = connect({ endpoints: nodes[0].address, namespace: "shop", timeoutMs: 60_000, ...options });
+  const endpoints = nodes.slice(0, endpointCount).map(({ address }) => address);
+  const client = connect({ endpoints: endpoints.join(), namespace: "shop", timeoutMs: 60_000, ...options });
   context.after(() => {
     client.close();
     for (const { server } of nodes) server.forceShutdown();

@@ -16,7 +16,7 @@ function silenceUntilLoss(liveness, roundTripMs) {
 test("the wait for a silent node doubles with each loss in a row, and grows with the round trip", () => {
   const liveness = new Liveness();
   const waits = Array.from({ length: 6 }, () => silenceUntilLoss(liveness, 1));
-  assert.deepEqual(waits, [700, 1200, 2200, 4200, 8200, 8200]);
+  assert.deepEqual(waits, [700, 1200, 2200, 4200, 8200, 16_200]);
   assert.equal(silenceUntilLoss(new Liveness(), 600), 2600);
 });
 

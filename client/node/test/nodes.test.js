@@ -6,11 +6,15 @@ const { createServer } = require("node:net");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
 const { connect } = require("..");
+const { StubChannel } = require("../dist/channel");
+const { Cluster } = require("../dist/cluster");
+const { Connection } = require("../dist/network/connection");
 const { Link } = require("../dist/network/link");
 const { Liveness } = require("../dist/network/liveness");
+const { Attempts } = require("../dist/pipeline/attempts");
 const { readSettings } = require("../dist/settings");
 const { Watch } = require("../dist/watching");
-const { failed, refusedStatus, start } = require("./fake-node");
+const { failed, grpc, refusedStatus, services, start } = require("./fake-node");
 
 /** Accepts connections and says nothing, as the kernel of a frozen node does. */
 async function silent(context) {
@@ -199,4 +203,80 @@ test("a proxy's 403 is not final while another endpoint may recover", async (con
   const client = connect({ endpoints, timeoutMs: 300 });
   context.after(() => client.close());
   await assert.rejects(client.put("k", "v"), { reason: "DEADLINE" });
+});
+
+/** Starts a put through a stub, and returns its error or null. */
+function stubPut(channelOverride, timeoutMs) {
+  const stub = new services.Cache("", grpc.credentials.createInsecure(), { channelOverride });
+  return new Promise((resolve) => stub.Put({}, { deadline: Date.now() + timeoutMs }, resolve));
+}
+
+test("a stub's call waits for a node until its own deadline", async (context) => {
+  const { node } = await start(context);
+  const cluster = new Cluster(readSettings([{ endpoints: node.address, timeoutMs: 1 }]));
+  context.after(() => cluster.close());
+  node.calls.serve(({ respond }) => respond(null, {}));
+  assert.equal(await stubPut(new StubChannel(cluster), 60_000), null);
+});
+
+test("a silent connection is kept for as long as one of its calls has a deadline", async (context) => {
+  const server = http2.createServer().listen(0, "127.0.0.1");
+  context.after(() => server.close());
+  await once(server, "listening");
+  const target = { host: "127.0.0.1", ip: "127.0.0.1", port: server.address().port };
+  const listener = { onProgress() {}, isClientIdle: () => false };
+  const connection = new Connection(target, readSettings([{ tls: false, timeoutMs: 90_000 }]), listener);
+  const timed = connection.open("/call", { onEnd() {} }, 60_000);
+  connection.open("/watch", { onEnd() {} });
+  await once(connection.session, "remoteSettings");
+  for (let interval = 0; interval < 10; interval++) connection.keepAlive();
+  assert.ok(connection.isOpen);
+  timed.cancel();
+  connection.close();
+  connection.keepAlive();
+  assert.ok(connection.isOpen, "a call without a deadline gets the client's timeout");
+  for (let interval = 0; interval < 10; interval++) connection.keepAlive();
+  assert.equal(connection.problem, "the node does not answer");
+});
+
+test("a call with a long timeout is sent until shortly before its deadline", () => {
+  assert.deepEqual([new Attempts(0, 60_000).sendBy, new Attempts(0, 1000).sendBy], [59_500, 900]);
+});
+
+/** Ends the streams of a node, which then belongs to another cluster. */
+function replace(node, welcome) {
+  Object.assign(node.welcome, welcome);
+  for (const stream of node.streams.splice(0)) stream.emit("error", { code: grpc.status.UNAVAILABLE });
+}
+
+test("most endpoints take a client to another cluster while an old node runs", { timeout: 60_000 }, async (context) => {
+  const { client, nodes } = await start(context, { count: 3, endpointCount: 3 });
+  const inDoubt = assert.rejects(client.put("k", "v"), { outcome: "UNKNOWN", message: /created again/ });
+  await Promise.race(nodes.map(({ frames }) => once(frames, "item")));
+  for (const node of nodes.slice(1)) replace(node, { clusterId: "other" });
+  await inDoubt;
+});
+
+test("a stray node at one of three endpoints is not followed while the cluster is down", async (context) => {
+  const { client, nodes } = await start(context, { count: 3, endpointCount: 3 });
+  for (const { frames } of nodes) frames.serve((frame) => frame.answer());
+  await client.put("k", "v");
+  for (const { server } of nodes.slice(1)) server.forceShutdown();
+  replace(nodes[0], { clusterId: "other" });
+  await assert.rejects(client.get("k", { timeoutMs: 500 }));
+  advanceClock(context, 60_000);
+  await client.get("k");
+});
+
+test("a stub's call that waits for a node is not sent to a new cluster", async (context) => {
+  const { node } = await start(context);
+  const cluster = new Cluster(readSettings([{ endpoints: node.address, timeoutMs: 60_000 }]));
+  context.after(() => cluster.close());
+  node.calls.serve(({ respond }) => respond(null, {}));
+  const channel = new StubChannel(cluster);
+  await stubPut(channel, 60_000);
+  node.welcome.incarnation++;
+  cluster.nodes.disconnect();
+  assert.match((await stubPut(channel, 60_000))?.details, /cluster was replaced/);
+  assert.equal(await stubPut(channel, 60_000), null);
 });

@@ -4,6 +4,7 @@ const { once } = require("node:events");
 const { test } = require("node:test");
 const vectors = require("../../vectors.json");
 const { formatAddress, parseEndpoints } = require("../dist/endpoints");
+const { clusterOfName, clusterToFollow } = require("../dist/network/following");
 const keys = require("../dist/operations/keys");
 const { Places } = require("../dist/session/places");
 const { encodeFrame } = require("../dist/wire/frames");
@@ -28,6 +29,23 @@ test("endpoints are read as the vectors say, and no password is quoted", () => {
   for (const text of [...vectors.refused_endpoints, "user:secret,x@a:1"]) {
     const isRefusal = ({ reason, message }) => reason === "INVALID" && !message.includes("secret");
     assert.throws(() => parseEndpoints(text), isRefusal, text);
+  }
+});
+
+/** Reads NAME/INCARNATION. Any other text is no cluster. */
+function clusterOf(text) {
+  const [clusterId, incarnation] = text?.split("/") ?? [];
+  return incarnation && { clusterId, incarnation };
+}
+
+test("a new cluster is followed as the vectors say", () => {
+  const found = (own, texts) => texts.map((text) => clusterOf(text === "untried" ? own : text));
+  for (const { name, own, endpoints, learned, silent_s, follow } of vectors.following) {
+    const followed = clusterToFollow(clusterOf(own), found(own, endpoints), found(own, learned), silent_s * 1000);
+    assert.deepEqual(followed, clusterOf(follow), name);
+  }
+  for (const { own, addresses, counts_as } of vectors.names) {
+    assert.deepEqual(clusterOfName(clusterOf(own), found(own, addresses)), clusterOf(counts_as), `${addresses}`);
   }
 });
 

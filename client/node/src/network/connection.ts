@@ -47,6 +47,8 @@ export class Connection implements Carrier {
   private readonly session: ClientHttp2Session;
   private readonly authority: string;
   private readonly exchanges = new Set<Exchange>();
+  /** Those with a deadline. */
+  private readonly timedExchanges = new Set<Exchange>();
   private timer: NodeJS.Timeout;
   private isSecured = false;
   private hasSettings = false;
@@ -101,6 +103,7 @@ export class Connection implements Carrier {
     });
     const exchange = new Exchange(stream, this, listener);
     this.exchanges.add(exchange);
+    if (timeoutMs !== Infinity) this.timedExchanges.add(exchange);
     return exchange;
   }
 
@@ -116,6 +119,7 @@ export class Connection implements Carrier {
 
   onExchangeEnd(exchange: Exchange): void {
     this.exchanges.delete(exchange);
+    this.timedExchanges.delete(exchange);
     if (this.isClosing) this.close();
   }
 
@@ -149,12 +153,18 @@ export class Connection implements Carrier {
     if (this.isOpen) this.session.setLocalWindowSize(CONNECTION_WINDOW_BYTES);
   }
 
-  /** Keeps firewalls from dropping an idle connection, and ends the calls of stubs if the node is gone. */
+  /**
+   * Keeps firewalls from dropping an idle connection, and ends the calls of stubs if the node is gone. Nobody would retry
+   * them, so a silent node is awaited for as long as one of them has a deadline.
+   */
   private keepAlive(): void {
     this.silentIntervals = this.bytesRead === this.bytesReadAtKeepAlive ? this.silentIntervals + 1 : 0;
     this.bytesReadAtKeepAlive = this.bytesRead;
     if (!this.hasSettings) return; // the handshake has a timeout of its own
-    if (this.silentIntervals >= SILENT_INTERVALS_MAX) this.destroy("the node does not answer");
+    // Only the calls of stubs outlast `close`. Without a deadline, they get the client's timeout.
+    const mayWait = this.isClosing && this.silentIntervals * KEEPALIVE_MS < this.settings.timeoutMs;
+    const isAwaited = mayWait || this.timedExchanges.size > 0;
+    if (this.silentIntervals >= SILENT_INTERVALS_MAX && !isAwaited) this.destroy("the node does not answer");
     else if (this.silentIntervals === 1 && !this.session.destroyed) this.session.ping(() => {});
   }
 

@@ -5,7 +5,6 @@
 const CONNECT_STEP_MS = 2000;
 const CONNECT_STEP_MS_MAX = 16_000;
 const PONG_WAIT_MS = 500;
-const PONG_WAIT_MS_MAX = 8000;
 const PONG_WAIT_ROUND_TRIPS = 4;
 /** After so long without a late answer, earlier losses are forgotten. */
 const CALM_MS = 10_000;
@@ -59,7 +58,7 @@ export class Liveness {
     const usualWaitMs = Math.max(PONG_WAIT_MS, PONG_WAIT_ROUND_TRIPS * this.roundTripMs);
     if (this.pingAgeMs < usualWaitMs) return "wait";
     this.calmMs = 0;
-    if (this.pingAgeMs < Math.min(PONG_WAIT_MS_MAX, usualWaitMs * 2 ** this.losses)) return "wait";
+    if (this.pingAgeMs < usualWaitMs * 2 ** this.losses) return "wait";
     this.losses++;
     return "give up";
   }

@@ -10,9 +10,9 @@ import { type Address, formatAddress, parseEndpoint } from "../endpoints";
 import { CLOSED, type Failure, type Reason, refusal } from "../errors";
 import type { Welcome__Output } from "../generated/holdfast/v1/Welcome";
 import { mayPass } from "../pipeline/attempts";
-import { isForeign } from "../session/tokens";
 import type { Settings } from "../settings";
 import type { Origin } from "../wire/messages";
+import { clusterOfName, clusterToFollow, type Found, isSameCluster } from "./following";
 import { Link, type LinkListener } from "./link";
 import { Liveness } from "./liveness";
 
@@ -35,8 +35,7 @@ export interface NodesListener extends LinkListener {
 class Host {
   peers: Peer[];
   lookedUpAt = -Infinity;
-  /** Whether it has led to the client's cluster. */
-  hasServed = false;
+  wasLookedUp = false;
 
   /** node: the id that the map has for it. Undefined: it is an endpoint. */
   constructor(
@@ -44,6 +43,13 @@ class Host {
     readonly node?: number,
   ) {
     this.peers = isIP(address.host) ? [new Peer(address.host)] : [];
+  }
+
+  /** What the latest attempts to connect have found. Until there is one, the host counts for the client's cluster. */
+  cluster(own: Origin): Found {
+    if (!this.peers.length && !this.wasLookedUp) return own;
+    const addresses = this.peers.map(({ wasTried, found }) => (wasTried ? found : own));
+    return clusterOfName(own, addresses);
   }
 }
 
@@ -56,19 +62,25 @@ class Peer {
   problem = "no answer yet";
   /** Whether the latest hello got a final answer. */
   isRejected = false;
+  wasTried = false;
+  /** By the latest attempt to connect. */
+  found: Found;
 
   constructor(readonly ip: string) {}
 }
 
 export class Nodes {
   usable: Link[] = [];
+  /** The client's cluster. Undefined: no node has answered yet. */
+  origin: Origin | undefined;
   private readonly endpoints: Host[];
   /** By their addresses as the map has them. */
   private readonly discovered = new Map<string, Host>();
   private ownAddresses: ReadonlyMap<number, string> = new Map();
   /** All that have not ended. */
   private readonly links = new Set<Link>();
-  private origin: Origin | undefined;
+  /** When the client has last lost a usable link. */
+  private disconnectedAt = 0;
   /** The latest final answer of an endpoint to a hello, such as UNAUTHENTICATED. */
   private rejection: { failure: Failure; askedAt: number } | undefined;
   private turn = Math.floor(Math.random() * 1000);
@@ -143,8 +155,7 @@ export class Nodes {
     }
     for (const [node, text] of addresses) {
       const address = parseEndpoint(text);
-      const isKnown = this.discovered.has(text) || this.endpoints.some((host) => formatAddress(host.address) === text);
-      if (address && !isKnown) this.discovered.set(text, new Host(address, node));
+      if (address && !this.hostAt(text)) this.discovered.set(text, new Host(address, node));
     }
   }
 
@@ -176,6 +187,10 @@ export class Nodes {
     for (const link of this.links) link.end(CLOSED);
   }
 
+  private hostAt(address: string): Host | undefined {
+    return this.discovered.get(address) ?? this.endpoints.find((host) => formatAddress(host.address) === address);
+  }
+
   private maintainHost(host: Host, now: number): void {
     const longestPauseMs = RECONNECT_MS_MAX[this.usable.length ? "withOtherNodes" : "withoutNodes"];
     for (const peer of host.peers) {
@@ -192,6 +207,7 @@ export class Nodes {
     host.lookedUpAt = Infinity; // one lookup at a time
     const found = await lookup(host.address.host, { all: true }).catch(() => []);
     host.lookedUpAt = performance.now();
+    host.wasLookedUp = true;
     if (!found.length) return; // known addresses outlast a failure of DNS
     const ips = [...new Set(found.map(({ address }) => address))];
     const peers = ips.map((ip) => host.peers.find((peer) => peer.ip === ip) ?? new Peer(ip));
@@ -207,10 +223,15 @@ export class Nodes {
 
   private connect(host: Host, peer: Peer): void {
     const { listener } = this;
+    let found: Found;
+    const noteAttempt = () => Object.assign(peer, { wasTried: true, found });
     peer.link = new Link({ ...host.address, ip: peer.ip }, this.settings, this.sessionId, peer.liveness, {
       onWelcome: (link, welcome) => {
         peer.isRejected = false;
-        this.admit(host, link, welcome);
+        // A node that names no incarnation gets the first one, as in later releases.
+        found = { clusterId: welcome.clusterId, incarnation: welcome.incarnation === "0" ? "1" : welcome.incarnation };
+        noteAttempt();
+        this.admit(host, link, found, welcome);
       },
       onAnswers: (link, answers) => listener.onAnswers(link, answers),
       onRetired: (link) => {
@@ -220,6 +241,7 @@ export class Nodes {
       onEnded: (link, failure) => {
         this.detach(peer, link);
         this.links.delete(link);
+        if (!found) noteAttempt();
         peer.problem = failure.message;
         peer.isRejected = host.node === undefined && !link.node && !mayPass(failure.reason);
         // A node's refusal holds for the cluster, but a proxy speaks only for its own address.
@@ -236,7 +258,9 @@ export class Nodes {
     if (peer.link !== link) return;
     peer.link = undefined;
     peer.leftAt = performance.now();
-    const wasStable = this.usable.includes(link) && peer.leftAt - link.openedAt >= STABLE_MS;
+    const wasUsable = this.usable.includes(link);
+    if (wasUsable) this.disconnectedAt = peer.leftAt;
+    const wasStable = wasUsable && peer.leftAt - link.openedAt >= STABLE_MS;
     peer.failures = wasStable ? 0 : peer.failures + 1;
     this.usable = this.usable.filter((other) => other !== link);
   }
@@ -245,30 +269,32 @@ export class Nodes {
     return this.endpoints.every(({ peers }) => peers.length && peers.every((peer) => peer.isRejected));
   }
 
-  private admit(host: Host, link: Link, welcome: Welcome__Output): void {
-    const origin = { clusterId: welcome.clusterId, incarnation: welcome.incarnation };
-    if (!this.origin || isForeign(origin, this.origin)) {
-      if (!this.mayChangeCluster(host, origin)) {
+  private admit(host: Host, link: Link, origin: Origin, welcome: Welcome__Output): void {
+    if (!isSameCluster(this.origin, origin)) {
+      if (host.node !== undefined || !this.shouldFollow(origin)) {
         link.end(refusal("STOPPED", `it is of cluster ${origin.clusterId}, incarnation ${origin.incarnation}`));
         return;
       }
       this.origin = origin;
       for (const other of this.links) {
-        if (other.state === "draining") other.end(refusal("STOPPED", "the cluster was created again"));
+        const isOfFormerCluster = other !== link && other.state !== "connecting";
+        if (isOfFormerCluster) other.end(refusal("STOPPED", "the cluster was created again"));
       }
-      for (const endpoint of this.endpoints) endpoint.hasServed = false;
       this.listener.onNewCluster(origin);
     }
-    host.hasServed = true;
     this.rejection = undefined;
     this.usable = [...this.usable, link];
     this.listener.onWelcome(link, welcome);
   }
 
-  /** Only an endpoint can tell that the cluster was created again, and only when no node of the old one answers. */
-  private mayChangeCluster(host: Host, origin: Origin): boolean {
-    if (!this.origin) return true;
-    const isSuccessor = host.hasServed || origin.clusterId === this.origin.clusterId;
-    return host.node === undefined && isSuccessor && !this.usable.length;
+  /** Whether the cluster at an endpoint is the client's first, or has replaced its own. */
+  private shouldFollow(other: Origin): boolean {
+    const own = this.origin;
+    if (!own) return true;
+    const endpoints = this.endpoints.map((host) => host.cluster(own));
+    const learned = [...this.ownAddresses.values()].flatMap((address) => this.hostAt(address) ?? []);
+    const inMap = learned.map((host) => host.cluster(own));
+    const silentMs = this.usable.length ? 0 : performance.now() - this.disconnectedAt;
+    return isSameCluster(clusterToFollow(own, endpoints, inMap, silentMs), other);
   }
 }

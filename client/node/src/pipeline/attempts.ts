@@ -19,6 +19,7 @@ const TELLS: Partial<Record<Reason, number>> = {
 const BACKOFF_MS_MAX = 100;
 /** A shorter attempt would only turn a refusal into an unknown outcome. */
 const LAST_ATTEMPT_MS = 50;
+const FIRST_ATTEMPT_MS = 500;
 
 /** Whether this is about the state of the cluster, so that the same call may succeed later. */
 export function mayPass(reason: Reason): boolean {
@@ -52,9 +53,9 @@ export class Attempts {
     return this.deadline - Math.min(LAST_ATTEMPT_MS, this.timeoutMs / 10);
   }
 
-  /** A first attempt needs a tenth of the call's time. */
+  /** A first attempt needs more time, but at most a tenth of the call's. */
   get sendBy(): number {
-    return this.failures ? this.answerBy : this.deadline - this.timeoutMs / 10;
+    return this.failures ? this.answerBy : this.deadline - Math.min(FIRST_ATTEMPT_MS, this.timeoutMs / 10);
   }
 
   /** Of a failure that leads to a retry, or that only says that the time is over. */

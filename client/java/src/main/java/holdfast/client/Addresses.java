@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Function;
 
 /** Resolves the endpoints and the names in the shard map, again and again. gRPC would use only one address of a name. */
 final class Addresses {
@@ -21,6 +22,7 @@ final class Addresses {
 
         private List<InetSocketAddress> addresses = List.of();
         private long nextLookup;
+        private boolean wasLookedUp;
 
         Target(Endpoint endpoint, int node) {
             this.endpoint = endpoint;
@@ -70,6 +72,23 @@ final class Addresses {
         return target != null && target.addresses.contains(address);
     }
 
+    /**
+     * For each endpoint, or for each address of the map, the cluster for which it counts. Null: none.
+     *
+     * @param own counts until a name has been looked up
+     */
+    List<ClusterIdentity> clusters(
+            boolean ofEndpoints, ClusterIdentity own, Function<InetSocketAddress, ClusterIdentity> clusterAt) {
+        return (ofEndpoints ? given : fromMap.values())
+                .stream()
+                        .map(target -> target.wasLookedUp
+                                ? Following.clusterOfName(
+                                        own,
+                                        target.addresses.stream().map(clusterAt).toList())
+                                : own)
+                        .toList();
+    }
+
     List<Endpoint> unresolvedEndpoints() {
         return given.stream()
                 .filter(target -> target.addresses.isEmpty())
@@ -97,6 +116,7 @@ final class Addresses {
 
     private void update(Target target, List<InetSocketAddress> found) {
         target.nextLookup = Clock.nowMs() + LOOKUP_MS;
+        target.wasLookedUp = true;
         if (found.isEmpty() || found.equals(target.addresses)) return; // known addresses outlast a failure of DNS
         target.addresses = found;
         onChange.run();

@@ -18,6 +18,9 @@ import java.util.concurrent.locks.LockSupport;
  * @param <T> its result
  */
 abstract class Call<T> {
+    /** A first attempt needs this time, or a tenth of the timeout if that is less. */
+    private static final long FIRST_ATTEMPT_MS = 500;
+
     /**
      * Which consecutive writes of a key may share a frame. A shard records no failed write. So if a write could make a
      * failed one before it succeed, a retry of the frame would apply them in the wrong order.
@@ -34,7 +37,9 @@ abstract class Call<T> {
     /** Tells a future that the call has ended. Null: its caller blocks. */
     Runnable onEnd;
 
+    /** 0 before its submission: the client's. */
     long timeoutMs;
+
     long deadline;
     Turn turn;
     /** The position among the calls of its turn. */
@@ -133,7 +138,7 @@ abstract class Call<T> {
 
     /** An attempt that starts later would only turn a refusal into an unknown outcome. */
     final long lastStart() {
-        return isInDoubt ? deadline : deadline - timeoutMs / 10;
+        return isInDoubt ? deadline : deadline - Math.min(FIRST_ATTEMPT_MS, timeoutMs / 10);
     }
 
     final ByteString place(Units units) {

@@ -1,16 +1,21 @@
 package holdfast.client;
 
-import static java.util.concurrent.TimeUnit.SECONDS;
-
+import io.grpc.Attributes;
+import io.grpc.CallCredentials;
+import io.grpc.CompositeChannelCredentials;
 import io.grpc.Grpc;
 import io.grpc.LoadBalancerProvider;
 import io.grpc.LoadBalancerRegistry;
 import io.grpc.ManagedChannel;
+import io.grpc.Metadata;
 import io.grpc.NameResolverProvider;
 import io.grpc.NameResolverRegistry;
+import io.grpc.Status;
 import java.net.InetSocketAddress;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicReference;
 
-/** Opens gRPC channels, each to one address. */
+/** Opens gRPC channels, each for one connection to one address. */
 final class Channels {
     private static final int RESPONSE_BYTES_MAX = 32 << 20; // a transaction may read 16 MiB
 
@@ -39,13 +44,12 @@ final class Channels {
     /** Reads the certificates, so it may block. */
     static ManagedChannel open(InetSocketAddress address, Endpoint endpoint, Credentials credentials) {
         var host = address.getAddress().getHostAddress();
-        return Grpc.newChannelBuilderForAddress(host, address.getPort(), credentials.forChannel())
+        var pinned = CompositeChannelCredentials.create(credentials.forChannel(), new SingleConnection());
+        return Grpc.newChannelBuilderForAddress(host, address.getPort(), pinned)
                 .overrideAuthority(credentials.authority(endpoint))
                 .proxyDetector(target -> null) // https.proxyHost is meant for the web
                 .disableRetry()
                 .disableServiceConfigLookUp()
-                .keepAliveTime(10, SECONDS)
-                .keepAliveTimeout(5, SECONDS)
                 .maxInboundMessageSize(RESPONSE_BYTES_MAX)
                 .build();
     }
@@ -55,6 +59,21 @@ final class Channels {
             return Class.forName(name).asSubclass(type).getConstructor().newInstance();
         } catch (ReflectiveOperationException missing) {
             throw new IllegalStateException(name + " is missing: add io.grpc:grpc-core to the class path", missing);
+        }
+    }
+
+    /**
+     * Refuses the calls on a connection that gRPC has opened again by itself. By then the address may lead to another
+     * cluster, and only a new {@link Connection} would check that. gRPC asks credentials before it sends each call.
+     */
+    private static final class SingleConnection extends CallCredentials {
+        private final AtomicReference<Attributes> first = new AtomicReference<>();
+
+        @Override
+        public void applyRequestMetadata(RequestInfo request, Executor executor, MetadataApplier applier) {
+            var connection = request.getTransportAttrs();
+            if (first.compareAndSet(null, connection) || first.get() == connection) applier.apply(new Metadata());
+            else applier.fail(Status.UNAVAILABLE.withDescription("the connection was closed before the call was sent"));
         }
     }
 }

@@ -9,8 +9,9 @@ import holdfast.v1.Types.Token;
  * @param incarnation changes when a cluster of this name is created again; 0: not known
  */
 record ClusterIdentity(String name, long incarnation) {
+    /** A node that names no incarnation gets the first one, as in later releases. */
     static ClusterIdentity of(Welcome welcome) {
-        return new ClusterIdentity(welcome.getClusterId(), welcome.getIncarnation());
+        return new ClusterIdentity(welcome.getClusterId(), Math.max(1, welcome.getIncarnation()));
     }
 
     static ClusterIdentity of(Token token) {
@@ -20,11 +21,6 @@ record ClusterIdentity(String name, long incarnation) {
     boolean fits(ClusterIdentity other) {
         boolean isOneUnknown = incarnation == 0 || other.incarnation == 0;
         return name.equals(other.name) && (isOneUnknown || incarnation == other.incarnation);
-    }
-
-    /** Incarnations are numbered by the wall clock. */
-    boolean succeeds(ClusterIdentity other) {
-        return name.equals(other.name) && incarnation > other.incarnation;
     }
 
     @Override

@@ -14,6 +14,7 @@ import holdfast.v1.CacheOuterClass.Welcome;
 import holdfast.v1.Types;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
+import io.grpc.ConnectivityState;
 import io.grpc.Context;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
@@ -44,6 +45,7 @@ final class Connection {
 
         void answered(Connection connection, Answers answers, long now);
 
+        /** The node or a proxy takes no more calls on it. */
         void saidGoodbye(Connection connection);
 
         void ended(Connection connection, Types.Error why);
@@ -51,6 +53,7 @@ final class Connection {
 
     final Link link;
     final ManagedChannel channel;
+    final StubCalls stubCalls;
     /** The API token with which the stream was opened. */
     final String apiToken;
 
@@ -83,6 +86,7 @@ final class Connection {
     Connection(Link link, ManagedChannel channel, String apiToken, Guard guard, Events events) {
         this.link = link;
         this.channel = channel;
+        stubCalls = new StubCalls(channel, guard);
         this.apiToken = apiToken;
         this.guard = guard;
         this.events = events;
@@ -173,7 +177,6 @@ final class Connection {
         stream.cancel(why.getMessage(), null);
         List.copyOf(unaryCalls).forEach(call -> call.cancel(why.getMessage(), null));
         List.copyOf(watches).forEach(call -> call.cancel(why.getMessage(), null));
-        channel.shutdown();
         events.ended(this, why);
     }
 
@@ -220,6 +223,8 @@ final class Connection {
         forwards = welcome.getForwards();
         liveness = new Liveness(now, (now - openedAt) / HANDSHAKE_ROUND_TRIPS, link.silences);
         window = new Window(welcome.getFramesInFlightMax(), liveness.roundTripMs());
+        // After a proxy's GOAWAY the stream would still work, but no other call would.
+        channel.notifyWhenStateChanged(ConnectivityState.READY, () -> guard.run(() -> events.saidGoodbye(this)));
         events.welcomed(this, welcome);
     }
 

@@ -15,8 +15,8 @@ import java.util.regex.Pattern;
  */
 record Endpoint(String host, int port, boolean wantsTls) {
     private static final int PORT_MAX = 65_535;
-    private static final Pattern SYNTAX = Pattern.compile("(?i)(?:(?:http|grpc)(?<tls>s)?://|dns:(?:///)?|ipv[46]:)?"
-            + "(?<host>[\\w.-]+|\\[[\\w:.%-]+]):(?<port>[1-9]\\d{0,4})/?");
+    private static final Pattern SYNTAX = Pattern.compile("(?i)(?:(?:http|grpc)(?<tls>s)?://|dns:/*|ipv[46]:)?"
+            + "(?<host>[\\w.-]+|\\[[\\w:.%-]+]):0*(?<port>[1-9]\\d{0,4})/?");
     private static final Pattern SECRET = Pattern.compile("(?s).*@|holdfast_\\w+|(?<=[?#]).*");
 
     /** Reads a list with commas or spaces. Throws IllegalArgumentException. */

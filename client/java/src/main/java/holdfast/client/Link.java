@@ -27,10 +27,12 @@ final class Link {
     boolean isBusy;
     /** Why the last connection has ended. Null: none has, or another one is welcome. */
     Types.Error problem;
-    /** Of the node that has last answered, if that is of another cluster. */
-    ClusterIdentity foreignCluster;
     /** How many connections in a row were given up because they were silent. */
     int silences;
+
+    private boolean wasTried;
+    /** By the latest attempt to connect. Null: that has failed. */
+    private ClusterIdentity found;
 
     private int failures;
     private long failedAt;
@@ -51,19 +53,30 @@ final class Link {
         return now >= retryAt || (isUrgent && now >= failedAt + URGENT_RETRY_MS);
     }
 
+    /** An attempt to connect has found this cluster. Null: it has failed. */
+    void noteAttempt(ClusterIdentity cluster) {
+        wasTried = true;
+        found = cluster;
+    }
+
+    /** The cluster at this address, or null. Until the first attempt has ended, that is the client's own. */
+    ClusterIdentity cluster(ClusterIdentity own) {
+        return wasTried ? found : own;
+    }
+
     void welcomed(long tookMs) {
         problem = null;
-        foreignCluster = null;
         connectMs = Math.min(CONNECT_MS_MAX, Math.max(CONNECT_MS_MIN, 3 * tookMs));
     }
 
     /** Its connection takes no more calls. */
     void release(Types.Error why, long now) {
         boolean wasWelcome = connection.window != null;
-        if (wasWelcome && now - connection.openedAt > STABLE_MS + (1000L << Math.min(silences, 4))) {
+        if (wasWelcome && now - connection.openedAt > STABLE_MS + (1000L << Math.min(silences, 10))) {
             failures = 0;
             silences = 0;
         }
+        if (!wasWelcome) noteAttempt(null);
         if (connection.wasSilent && wasWelcome) silences++;
         if (connection.wasSilent && !wasWelcome) connectMs = Math.min(CONNECT_MS_MAX, 2 * connectMs);
         connection = null;

@@ -8,7 +8,8 @@ final class Liveness {
     private static final long PING_AFTER_MS = 200;
     private static final long PROBE_AFTER_MS = 1000;
     private static final long PONG_MS_MIN = 500;
-    private static final long PONG_MS_MAX = 16_000; // enough for the largest value at 100 kB/s
+    private static final long KEEPALIVE_AFTER_MS = 10_000;
+    private static final long KEEPALIVE_PONG_MS = 5000;
     private static final int PONG_ROUND_TRIPS = 4;
 
     /** A node's HTTP/2 window: a stream carries no more in a round trip. */
@@ -31,12 +32,14 @@ final class Liveness {
     private final int earlierLosses;
     private long roundTripMs;
     private long silentSince;
+    private long heardAt;
     private boolean isPinged;
     private long pingedAt;
 
     /** @param earlierLosses each doubles the wait, so that a busy node or a slow transfer is not given up forever */
     Liveness(long now, long roundTripMs, int earlierLosses) {
         silentSince = now;
+        heardAt = now;
         this.roundTripMs = roundTripMs;
         this.earlierLosses = earlierLosses;
     }
@@ -45,6 +48,7 @@ final class Liveness {
     void heard(long now, boolean isPong) {
         if (isPong && isPinged) measured(now - pingedAt);
         silentSince = now;
+        heardAt = now;
         isPinged = false;
     }
 
@@ -66,11 +70,12 @@ final class Liveness {
     Action check(long now, Expectation expectation, int uploadBytes) {
         if (isPinged) {
             long waitedMs = now - Math.max(pingedAt, silentSince);
-            return waitedMs > patienceMs(uploadBytes) ? Action.GIVE_UP : Action.NONE;
+            long leastMs = expectation == Expectation.NOTHING ? KEEPALIVE_PONG_MS : 0;
+            return waitedMs > Math.max(leastMs, patienceMs(uploadBytes)) ? Action.GIVE_UP : Action.NONE;
         }
         if (expectation == Expectation.NOTHING) silentSince = now;
         long limitMs = expectation == Expectation.RESULTS ? PING_AFTER_MS : PROBE_AFTER_MS;
-        if (now - silentSince < limitMs) return Action.NONE;
+        if (now - silentSince < limitMs && now - heardAt < KEEPALIVE_AFTER_MS) return Action.NONE;
         isPinged = true;
         pingedAt = now;
         return Action.PING;
@@ -79,6 +84,6 @@ final class Liveness {
     private long patienceMs(int uploadBytes) {
         int roundTrips = PONG_ROUND_TRIPS + uploadBytes / ROUND_TRIP_BYTES;
         long usualMs = Math.max(PONG_MS_MIN, roundTrips * roundTripMs);
-        return Math.min(PONG_MS_MAX, usualMs << Math.min(earlierLosses, 10));
+        return usualMs << Math.min(earlierLosses, 10);
     }
 }

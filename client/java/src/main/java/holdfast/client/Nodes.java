@@ -12,6 +12,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
+import java.util.function.Function;
 
 /**
  * Keeps a connection to each endpoint, and to each other node of the map that it can reach. No call waits for a
@@ -40,7 +41,7 @@ final class Nodes implements Connection.Events {
     /** The connections that take calls. */
     final List<Connection> ready = new ArrayList<>();
     /** Rises when the cluster is created again. 0: no node has answered yet. */
-    int generation;
+    volatile int generation;
 
     private final Credentials credentials;
     private final ByteString session;
@@ -49,10 +50,13 @@ final class Nodes implements Connection.Events {
     private final Addresses addresses;
     private final Map<InetSocketAddress, Link> links = new LinkedHashMap<>();
     private final List<Connection> open = new ArrayList<>();
-    /** Channels on which calls of generated stubs may still run. */
-    private final List<ManagedChannel> closing = new ArrayList<>();
+    /** Those that have ended, but on which calls of generated stubs may still run. */
+    private final List<Connection> closing = new ArrayList<>();
 
     private ClusterIdentity cluster;
+    /** When the client has last lost a connection that took calls. */
+    private long disconnectedAt;
+
     private long nextTokenCheck;
     private boolean isClosed;
 
@@ -79,11 +83,12 @@ final class Nodes implements Connection.Events {
     /**
      * Checks the connections, and opens those that are due.
      *
+     * @param timeoutMs the client's
      * @param isInUse whether there were calls lately
      */
-    void tick(long now, boolean isInUse, boolean excusesSilence) {
+    void tick(long now, long timeoutMs, boolean isInUse, boolean excusesSilence) {
         for (var connection : List.copyOf(open)) connection.check(now, excusesSilence);
-        closing.removeIf(ManagedChannel::isTerminated);
+        closing.removeIf(connection -> connection.stubCalls.closeIfUnused(now, timeoutMs));
         addresses.refresh(now);
         dialDue(now, isInUse && ready.isEmpty());
         if (isInUse && credentials.hasApiToken() && now >= nextTokenCheck) checkApiToken();
@@ -113,7 +118,7 @@ final class Nodes implements Connection.Events {
     void close() {
         isClosed = true;
         List.copyOf(open).forEach(connection -> connection.end(Failures.CLOSED));
-        closing.forEach(ManagedChannel::shutdownNow);
+        closing.forEach(connection -> connection.channel.shutdownNow());
     }
 
     /** The failure of a call whose time has passed without a node. */
@@ -130,10 +135,10 @@ final class Nodes implements Connection.Events {
     public void welcomed(Connection connection, Welcome welcome) {
         var named = ClusterIdentity.of(welcome);
         var link = connection.link;
-        boolean isNewCluster = cluster == null || !cluster.fits(named);
+        link.noteAttempt(named);
+        boolean isNewCluster = !named.equals(cluster);
         if (cluster != null && isNewCluster) {
-            link.foreignCluster = named;
-            if (!hasReplacedCluster(link)) {
+            if (!link.target.isGiven() || !hasReplacedCluster(named)) {
                 connection.end(Failures.refused(Reason.REASON_STOPPED, "it is of " + named + ", not of " + cluster));
                 return;
             }
@@ -158,30 +163,26 @@ final class Nodes implements Connection.Events {
 
     @Override
     public void saidGoodbye(Connection connection) {
-        retire(connection, "the node shuts down");
+        retire(connection, "the node or a proxy closes the connection");
     }
 
     @Override
     public void ended(Connection connection, Types.Error why) {
         open.remove(connection);
-        closing.add(connection.channel);
+        closing.add(connection);
         if (!connection.isRetired) release(connection, why);
         if (connection.window != null) events.left(connection);
         else if (!isClosed && connection.link.target.isGiven()) explain(connection, why);
     }
 
-    /**
-     * Whether the other cluster at this address has taken the place of ours. Only endpoints can tell: where the client
-     * runs, an address of the map may mean another machine.
-     */
-    private boolean hasReplacedCluster(Link link) {
-        if (!link.target.isGiven()) return false;
-        if (link.foreignCluster.succeeds(cluster)) return true;
-        var endpoints = givenLinks();
-        long alike = endpoints.stream()
-                .filter(other -> link.foreignCluster.equals(other.foreignCluster))
-                .count();
-        return ready.isEmpty() && 2 * alike >= endpoints.size();
+    private boolean hasReplacedCluster(ClusterIdentity other) {
+        Function<InetSocketAddress, ClusterIdentity> clusterAt =
+                address -> links.containsKey(address) ? links.get(address).cluster(cluster) : cluster;
+        var endpoints = addresses.clusters(true, cluster, clusterAt);
+        var learned = addresses.clusters(false, cluster, clusterAt);
+        long silentMs = ready.isEmpty() ? Clock.nowMs() - disconnectedAt : 0;
+        return other.equals(
+                Following.clusterToFollow(cluster, endpoints, learned, silentMs).orElse(null));
     }
 
     private List<Link> givenLinks() {
@@ -189,7 +190,7 @@ final class Nodes implements Connection.Events {
     }
 
     private void release(Connection connection, Types.Error why) {
-        ready.remove(connection);
+        if (ready.remove(connection)) disconnectedAt = Clock.nowMs();
         connection.link.release(why, Clock.nowMs());
     }
 

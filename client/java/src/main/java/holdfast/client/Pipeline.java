@@ -1,12 +1,14 @@
 package holdfast.client;
 
 import static holdfast.v1.Types.Reason.REASON_DEADLINE;
+import static holdfast.v1.Types.Reason.REASON_STOPPED;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import holdfast.v1.CacheOuterClass.Answers;
 import holdfast.v1.CacheOuterClass.Welcome;
 import holdfast.v1.Types;
 import io.grpc.Context;
+import io.grpc.Deadline;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
@@ -29,6 +31,9 @@ final class Pipeline implements Nodes.Events {
     private static final long IDLE_AFTER_MS = 1000;
     /** A tick that is so late means that this process did not run. */
     private static final long PAUSE_MS = 150;
+
+    private static final Types.Error CLUSTER_REPLACED =
+            Failures.refused(REASON_STOPPED, "the cluster was replaced before the call was sent");
 
     final String namespace;
     /** The positions of the namespace. */
@@ -54,6 +59,8 @@ final class Pipeline implements Nodes.Events {
     private final Set<Call<?>> calls = new LinkedHashSet<>();
     /** The same for those with the longer timeout that holds until the first answer. */
     private final Set<Call<?>> firstCalls = new LinkedHashSet<>();
+    /** Those with a timeout of their own, in no order. */
+    private final Set<Call<?>> otherCalls = new LinkedHashSet<>();
 
     private final Thread timer = Threads.daemon("holdfast-timer", this::keepTime);
     private long usedAt = Clock.nowMs();
@@ -97,6 +104,20 @@ final class Pipeline implements Nodes.Events {
         awaitEnd(call);
         if (call.failure != null) throw new HoldfastException(call.finalFailure());
         return call.result;
+    }
+
+    /**
+     * Waits for a node on behalf of a stub, and only for one of the present cluster. Throws HoldfastException.
+     *
+     * @param deadline the stub's, which replaces the client's timeout; may be null
+     */
+    Connection awaitConnection(Deadline deadline) {
+        int intended = nodes.generation;
+        var call = new ConnectionCall();
+        if (deadline != null) call.timeoutMs = Math.max(1, deadline.timeRemaining(MILLISECONDS));
+        var connection = call(call);
+        if (intended != 0 && intended != call.generation) throw new HoldfastException(CLUSTER_REPLACED);
+        return connection;
     }
 
     /** Starts blocking calls of this thread, which must then await each. */
@@ -150,6 +171,7 @@ final class Pipeline implements Nodes.Events {
             isClosed = true;
             firstCalls.forEach(call -> cancel(call, Failures.CLOSED));
             calls.forEach(call -> cancel(call, Failures.CLOSED));
+            otherCalls.forEach(call -> cancel(call, Failures.CLOSED));
             guard.run(nodes::close);
         });
         LockSupport.unpark(timer);
@@ -182,7 +204,7 @@ final class Pipeline implements Nodes.Events {
     /** Returns why the call is refused, or null. */
     private Types.Error admit(Call<?> call) {
         if (isClosed) return Failures.CLOSED;
-        call.timeoutMs = timeoutMs();
+        if (call.timeoutMs == 0) call.timeoutMs = timeoutMs();
         var problem = call.problem();
         var refusal = problem == null ? admission.refusal(call) : problem;
         if (refusal != null) return refusal;
@@ -243,7 +265,8 @@ final class Pipeline implements Nodes.Events {
     }
 
     private Set<Call<?>> openCallsLike(Call<?> call) {
-        return call.timeoutMs == timeoutMs ? calls : firstCalls;
+        if (call.timeoutMs == timeoutMs) return calls;
+        return call.timeoutMs == firstTimeoutMs ? firstCalls : otherCalls;
     }
 
     // ---- news of the nodes ----
@@ -305,7 +328,10 @@ final class Pipeline implements Nodes.Events {
         isInUse = !admission.isIdle() || now - usedAt < IDLE_AFTER_MS;
         expire(firstCalls, now);
         expire(calls, now);
-        nodes.tick(now, isInUse, now - dueAt > PAUSE_MS || !givesUpSilentNodes);
+        for (var call : List.copyOf(otherCalls)) {
+            if (call.deadline <= now) fail(call, lateFailure(call.timeoutMs));
+        }
+        nodes.tick(now, timeoutMs, isInUse, now - dueAt > PAUSE_MS || !givesUpSilentNodes);
         results.tick(now);
         router.tick(now);
         sender.dropEnded();

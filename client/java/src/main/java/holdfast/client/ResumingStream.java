@@ -24,7 +24,7 @@ import java.util.function.Supplier;
 final class ResumingStream<Q, R> {
     static final long FOREVER_MS = Long.MAX_VALUE / 4;
     private static final long FIRST_RESPONSE_MS = 2000;
-    private static final long FIRST_RESPONSE_MS_MAX = 8000;
+    private static final long FIRST_RESPONSE_MS_MAX = 64_000;
     private static final Types.Error STALLED = Failures.refused(
             REASON_DEADLINE, "the watch has not caught up within the timeout: see whether each shard has a majority");
 
@@ -63,8 +63,11 @@ final class ResumingStream<Q, R> {
             var arrival = receive(deadline);
             if (arrival.failure() == null) {
                 leftMs = deadline - Clock.nowMs();
+                firstResponseMs = FIRST_RESPONSE_MS;
                 return arrival.response();
             }
+            if (STALLED.equals(arrival.failure()))
+                firstResponseMs = Math.min(2 * firstResponseMs, FIRST_RESPONSE_MS_MAX);
             leave(arrival.failure());
             telling = Failures.moreTelling(telling, arrival.failure());
             if (!isOver() && !waitOut(arrival.failure(), failures, deadline) && !isOver()) {
@@ -118,7 +121,6 @@ final class ResumingStream<Q, R> {
             attempt = new Attempt(call.result);
             if (isClosed) attempt.cancel();
             waitMs = firstResponseMs;
-            firstResponseMs = Math.min(2 * firstResponseMs, FIRST_RESPONSE_MS_MAX);
         }
         return attempt.read(Math.min(waitMs, deadline - Clock.nowMs()));
     }

@@ -70,6 +70,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     /** False: it is of release 0.4.0. */
     volatile boolean forwards = true;
 
+    volatile String cluster = "fake";
     volatile long incarnation = 1;
 
     /** If it is set, the next unary call fails with it. */
@@ -82,6 +83,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     volatile int streams;
 
     private final Server server;
+    private final int port;
     private final List<Arrival> arrivals = new ArrayList<>();
     private final List<Runnable> held = new ArrayList<>();
     private final Map<ByteString, Result> stored = new HashMap<>();
@@ -89,17 +91,27 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     private long revision;
 
     FakeNode() throws IOException {
+        this(0);
+    }
+
+    FakeNode(int wantedPort) throws IOException {
         CONNECTION_LOG.setLevel(java.util.logging.Level.WARNING);
-        var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0);
+        var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), wantedPort);
         server = NettyServerBuilder.forAddress(loopback)
                 .addService(this)
                 .directExecutor()
                 .build();
-        server.start();
+        port = server.start().getPort();
     }
 
     String endpoint() {
-        return "127.0.0.1:" + server.getPort();
+        return "127.0.0.1:" + port;
+    }
+
+    /** Sends GOAWAY and frees its port, which it returns, but keeps its streams. So does a proxy that reloads. */
+    int stopListening() {
+        server.shutdown();
+        return port;
     }
 
     synchronized List<Arrival> arrivals() {
@@ -206,7 +218,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     private StreamResponse welcome() {
         streams++;
         var response = StreamResponse.newBuilder();
-        var welcome = response.getWelcomeBuilder().setClusterId("fake").setIncarnation(incarnation);
+        var welcome = response.getWelcomeBuilder().setClusterId(cluster).setIncarnation(incarnation);
         welcome.setNode(1).setForwards(forwards).setFramesInFlightMax(16);
         var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
         shard.addReplicasBuilder().setNode(1).setAddress(isBalanced ? "" : endpoint());

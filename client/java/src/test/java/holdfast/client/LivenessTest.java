@@ -24,7 +24,7 @@ class LivenessTest {
         assertEquals(200 + 500, keptUntil(new Liveness(0, 1, 0), Expectation.RESULTS));
         assertEquals(200 + 2400, keptUntil(new Liveness(0, 600, 0), Expectation.RESULTS));
         assertEquals(200 + 2000, keptUntil(new Liveness(0, 1, 2), Expectation.RESULTS));
-        assertEquals(200 + 16_000, keptUntil(new Liveness(0, 1, 99), Expectation.RESULTS));
+        assertEquals(200 + 32_000, keptUntil(new Liveness(0, 1, 6), Expectation.RESULTS));
     }
 
     @Test
@@ -39,8 +39,8 @@ class LivenessTest {
     }
 
     @Test
-    void anIdleNodeIsGivenUpOnlyIfSomethingDependsOnIt() {
-        assertEquals(60_000, keptUntil(new Liveness(0, 1, 0), Expectation.NOTHING));
+    void anIdleNodeIsGivenUpSoonerIfSomethingDependsOnIt() {
+        assertEquals(10_000 + 5000, keptUntil(new Liveness(0, 1, 0), Expectation.NOTHING));
         assertEquals(1000 + 500, keptUntil(new Liveness(0, 1, 0), Expectation.PRESENCE));
     }
 

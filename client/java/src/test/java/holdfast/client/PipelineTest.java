@@ -119,6 +119,20 @@ class PipelineTest {
     }
 
     @Test
+    void aStrayNodeAtOneOfTwoEndpointsIsNotFollowedDuringAShortOutage() throws IOException {
+        var down = new FakeNode();
+        down.close();
+        var endpoints = Endpoint.parseAll(node.endpoint() + "," + down.endpoint());
+        var pipeline = new Pipeline(endpoints, new Credentials(null, null), "default", 500, 60_000);
+        pipeline.start();
+        cache = new Holdfast<>(pipeline, new Operations<>(Codec.UTF8, Codec.UTF8));
+        cache.put("k", "v");
+        node.cluster = "other";
+        loseFirstAnswer();
+        assertThrows(HoldfastException.class, () -> cache.get("k"));
+    }
+
+    @Test
     void aBusyLeaderIsAskedAgainWithoutADetour() {
         var isFirst = new AtomicBoolean(true);
         node.fate = arrival -> isFirst.getAndSet(false) ? Fate.REFUSE_AS_BUSY : Fate.SERVE;

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import com.google.protobuf.ByteString;
 import holdfast.v1.Types.Units;
@@ -59,6 +60,34 @@ class VectorsTest {
     void badEndpointsAreRefused() throws IOException {
         for (var text : vectors("refused_endpoints")) {
             assertThrows(IllegalArgumentException.class, () -> Endpoint.parseAll(text.getAsString()), text.toString());
+        }
+    }
+
+    /** Reads NAME/INCARNATION. Anything else is no cluster. */
+    private static ClusterIdentity cluster(JsonElement text) {
+        var parts = text.isJsonNull() ? new String[0] : text.getAsString().split("/");
+        return parts.length == 2 ? new ClusterIdentity(parts[0], Long.parseLong(parts[1])) : null;
+    }
+
+    private static List<ClusterIdentity> clusters(JsonObject vector, String name) {
+        return vector.getAsJsonArray(name).asList().stream()
+                .map(text -> cluster("untried".equals(text.getAsString()) ? vector.get("own") : text))
+                .toList();
+    }
+
+    @Test
+    void aNewClusterIsFollowedAsInTheOtherClients() throws IOException {
+        for (var element : vectors("following")) {
+            var vector = element.getAsJsonObject();
+            long silentMs = 1000 * vector.get("silent_s").getAsLong();
+            var followed = Following.clusterToFollow(
+                    cluster(vector.get("own")), clusters(vector, "endpoints"), clusters(vector, "learned"), silentMs);
+            assertEquals(cluster(vector.get("follow")), followed.orElse(null), vector.toString());
+        }
+        for (var element : vectors("names")) {
+            var vector = element.getAsJsonObject();
+            var found = Following.clusterOfName(cluster(vector.get("own")), clusters(vector, "addresses"));
+            assertEquals(cluster(vector.get("counts_as")), found, vector.toString());
         }
     }
 
