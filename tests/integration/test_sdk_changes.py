@@ -255,12 +255,8 @@ def test_a_consumer_that_is_created_again_keeps_its_size(client):
     assert [each.bytes_max for each in client.changes.list()] == [200 << 20]
 
 
-def test_a_consumer_has_the_incarnation_of_the_node_that_answered(client, monkeypatch):
-    """After a recovery, a call may be answered before the client's stream has learned of it."""
-    with monkeypatch.context() as patch:
-        if not isinstance(client, FakeBlockingClient):
-            patch.setattr(client._client._backend.token, "incarnation", 7)
-        created, (listed,) = client.changes.create("c"), client.changes.list()
+def test_a_consumer_has_the_incarnation_of_its_cluster(client):
+    created, (listed,) = client.changes.create("c"), client.changes.list()
 
     assert created.incarnation == listed.incarnation == client.changes.take(created).incarnation
     assert reason_of(client.changes.take, created._replace(incarnation=7)) is Reason.BAD_TOKEN
