@@ -67,18 +67,13 @@ async def call(
 ) -> bytes:
     """Returns the response. Raises HoldfastError.
 
-    Args:
-        session: the session that makes the call.
-        method: the path of the gRPC method.
-        request: the encoded request.
-        timeout_s: the time for all attempts.
-        node: the node to ask first, if it is alive.
-        repeated: marks a write that nodes deduplicate. It returns the request that follows an attempt with an
-            unknown outcome, given the ms since that attempt began.
-        once: marks any other write. It is awaited until the deadline, and repeated only after a refusal.
-        follows: whether the call continues in a cluster that replaces the session's. A write in doubt never
-            does.
-        waits_s: is added to the time of each attempt.
+    `node` is asked first, if it is alive. `waits_s` is added to the time of each attempt.
+
+    A write that nodes deduplicate has `repeated`, which returns the request to send after an unknown outcome,
+    given the ms since that attempt began. Any other write has `once`: it is awaited until the deadline, and
+    repeated only after a refusal.
+
+    With `follows`, the call continues in a cluster that replaces the session's, unless it is in doubt.
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
@@ -100,9 +95,7 @@ async def call(
         check_cluster()
         began, channels = clock(), session.channels
         left_s = max(0.0, deadline - began)
-        share_s = (
-            min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)) + session.streams.connect_s()
-        )
+        share_s = _attempt_s(session, timeout_s)
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
         traced = trace_headers(tracer.traceparent()) if tracer else {}
         headers = tuple((name, value.decode()) for name, value in traced.items())
@@ -128,6 +121,10 @@ async def call(
             message = f"{origin} was replaced by {session.origin} during the call, which was not sent there"
             outcome = Outcome.UNKNOWN if doubt_began else Outcome.REFUSED
             raise error(Reason.STOPPED, message, outcome=outcome) from None
+
+
+def _attempt_s(session: Session, timeout_s: float) -> float:
+    return min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)) + session.streams.connect_s()
 
 
 async def responses(session: Session, address: str, method: str, request: Any) -> AsyncGenerator[bytes]:
