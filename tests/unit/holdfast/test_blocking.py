@@ -215,7 +215,7 @@ def test_a_dropped_client_closes_its_sockets_however_soon_its_loop_ends(connect,
     with served() as cluster, warnings.catch_warnings(action="ignore", category=ResourceWarning):
         client = connect(cluster.endpoints)
         if connect is holdfast.admin.connect_blocking:
-            client._thread.run(client._inner._connection._connect(cluster.endpoints[0]))
+            client._thread.run(client._inner._connection._connect(cluster.endpoints[0], 30))
         thread, transports = client._thread._thread, client._thread._loop._transports.values()
         sockets = [each.get_extra_info("socket") for each in transports]
         with client._thread.turn:
