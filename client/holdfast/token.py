@@ -61,7 +61,7 @@ def other_origin(cluster_id: str, incarnation: int, own_id: str, own_incarnation
     What either side does not know ('' or 0) fits.
     """
     if cluster_id and own_id and cluster_id != own_id:
-        return f"cluster {cluster_id!r}, this is {own_id!r}"
+        return f"cluster {cluster_id[:80]!r}, this is {own_id!r}"
     if incarnation and own_incarnation and incarnation != own_incarnation:
         return f"incarnation {incarnation} of the cluster, which was created again as {own_incarnation}"
     return ""

@@ -30,7 +30,6 @@ ROOT = Path(__file__).parents[2]
 POLL_S = 0.01
 POLL_MAX_S = 0.05
 FAMILIES = 3
-EDITS_BEFORE_IMPORT = ("tests.integration.overloaded_node",)
 
 
 def eventually(reached: Callable[[], bool], what: str, within: float = START_WITHIN_S) -> None:
@@ -44,7 +43,7 @@ def eventually(reached: Callable[[], bool], what: str, within: float = START_WIT
 
 class _WarmNode(node_process.NodeProcess):
     def _spawn(self, command: list[str], **options) -> subprocess.Popen[bytes]:
-        if command[2] in EDITS_BEFORE_IMPORT or not warm.can_start(options["env"]):
+        if not warm.can_start(options["env"]):
             return super()._spawn(command, **options)
         return warm.Popen(command, imports=warm.NODE, family=self.number % FAMILIES, **options)
 

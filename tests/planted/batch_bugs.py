@@ -146,9 +146,7 @@ RELAY_BUGS = (
         what="a scan or the delete of a range starts before the earlier operations of its stream have ended",
         rule="Order",
         shown_by="a write and a scan are in one frame",
-        edits=(
-            Edit("holdfast_node.rpc.cache.key_order", "(), [last, *self._last.values()])", "(), [last])"),
-        ),
+        edits=(Edit("holdfast_node.rpc.cache.key_order", "(), [last, *self._last.values()]", "(), [last]"),),
     ),
 )
 """virtual/test_relay.py finds these."""

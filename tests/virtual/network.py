@@ -250,6 +250,10 @@ class Connection(_Socket):
     def _is_readable(self) -> bool:
         return bool(self._input or self._has_ended or self._failure)
 
+    def waiting_bytes(self) -> int:
+        """What the kernel has received, and the process has not read."""
+        return len(self._input)
+
     def recv(self, size: int, flags: int = 0) -> bytes:
         if not self._input:
             if self._failure:

@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, contextmanager, suppress
 from functools import partial
 
 import grpc
@@ -24,6 +24,7 @@ from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 from tests.virtual.cluster import VirtualCluster
+from tests.virtual.entrances import ENTRANCES, NodeError
 from tests.virtual.faults import FaultLog
 from tests.virtual.stubs import StubChannel
 
@@ -31,9 +32,13 @@ SNAPSHOT = "a snapshot has the writes before it"
 SESSION = "a session waits for an election"
 LEADERS = "a new namespace has leaders"
 NEXT_CALL = "after an admin call, the next call at any node works"
+ABANDONED = "a write that was given up does not overwrite a newer one"
 SETTING = b"setting/a"
 TIMEOUT_S = 5.0
 ONE_NODE_FAILS = (["kill-one"], ["kill-leader"], ["pause-leader"], ["pause-follower"])
+IMPATIENT_S = 0.3
+UNNOTICED_S = 0.35
+"""A node does not notice a shorter pause, so a write may start this much after its timeout."""
 
 
 class BrokenError(Exception):
@@ -61,7 +66,7 @@ class Users:
     async def run(self) -> None:
         """Until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for user in (self._write_and_watch, self._keep_sessions, self._operate):
+            for user in (self._write_and_watch, self._keep_sessions, self._give_up_writes, self._operate):
                 tasks.create_task(user(self._world.rng_of(user.__name__)))
 
     @contextmanager
@@ -108,6 +113,43 @@ class Users:
             known = outages.Cluster.of(client)
             answer = await known.attempt(key, call, CACHE_TIMEOUT_S, patience=Patience.INSIST)
             demand(answer is not None, f"it has given up {'saving' if saves else 'loading'} {key}")
+
+    # ---- impatient callers, who give a write up and then write a newer value elsewhere ----
+
+    async def _give_up_writes(self, rng: random.Random) -> None:
+        kinds = [kind for name, kind in ENTRANCES.items() if name != "device"]  # their namespace evicts
+        async with self._connect() as client, asyncio.TaskGroup() as tasks:
+            for number in itertools.count():
+                await asyncio.sleep(rng.uniform(0.1, 0.4))
+                entrance = rng.choice(kinds)(rng.choice(list(self._cluster.nodes.values())).address)
+                tasks.create_task(self._give_up_write(client, entrance, f"impatient/{number}", rng))
+
+    async def _give_up_write(self, client: holdfast.Client, entrance, key: str, rng: random.Random) -> None:
+        """Half of the callers cancel the call. The others stay connected, as a proxy may."""
+        began = self._world.now
+        with suppress(HoldfastError, grpc.RpcError, TimeoutError):
+            async with aclosing(entrance), AsyncExitStack() as stack:
+                async with asyncio.timeout(IMPATIENT_S):
+                    await entrance.open()
+                await asyncio.sleep(rng.uniform(0.0, 1.0))
+                writing = asyncio.create_task(_write_impatiently(entrance, key))
+                stack.callback(writing.cancel)
+                await asyncio.sleep(IMPATIENT_S)
+                if writing.done():
+                    return
+                if rng.random() < 0.5:
+                    writing.cancel()
+                await asyncio.sleep(UNNOTICED_S)
+                await client.put(key, "new")
+                await asyncio.sleep(2.0)
+                self._judge_abandoned((await client.get(key)).value, type(entrance).__name__, began)
+
+    def _judge_abandoned(self, value: bytes, entrance: str, began: float) -> None:
+        """A network that delays a request, or a wrong clock, can still make it late."""
+        if all(name.startswith(("pause-", "kill-", "slow-")) for name in self._faults.since(began)):
+            self._judged[ABANDONED] += 1
+            if value != b"new":
+                self._violations.append(Finding(ABANDONED, f"the key has {value}, written by {entrance}"))
 
     # ---- a script that sets namespaces up, and uses each step at once ----
 
@@ -210,6 +252,11 @@ class _Script:
         await self._rng.choice(self._stubs).Put(put, timeout=TIMEOUT_S)
         found = await self._rng.choice(self._stubs).Get(cache_pb2.GetRequest(key=key), timeout=TIMEOUT_S)
         demand(found.item.value == value, f"after a put of {value}: {found}")
+
+
+async def _write_impatiently(entrance, key: str) -> None:
+    with suppress(NodeError, grpc.RpcError, OSError):
+        await entrance.put(key, "old", namespace="default", timeout_s=IMPATIENT_S)
 
 
 async def _snapshot(client: holdfast.Client, prefix: str) -> dict[bytes, int]:

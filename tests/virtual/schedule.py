@@ -107,7 +107,8 @@ def run(options: runner.RunOptions, echo: Callable[[str], None] | None = None) -
 async def _scenario(place: world.VirtualWorld, options: runner.RunOptions) -> Report:
     place.job_seconds = place.rng.choice(DISKS)
     plan, path = runner.plan_of(options), place.folder / runner.RECORD
-    async with running(place, options.nodes, splits=keyspace.splits(options.workload)) as cluster:
+    splits = keyspace.splits(options.workload)
+    async with running(place, options.nodes, splits=splits, settings='[web]\nmode = "on"\n') as cluster:
         await cluster.admin.pause_planner()
         if options.leases:
             await cluster.admin.use_leases()

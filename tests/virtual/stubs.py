@@ -23,6 +23,7 @@ from holdfast.v1.mirrors_pb2_grpc import MirrorsStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from tests.integration.direct import ASK_HERE, SESSION_ID_BYTES, text_key
+from tests.virtual.world import until
 
 
 @contextmanager
@@ -88,6 +89,14 @@ class StreamingCall:
     async def write(self, request) -> None:
         with _as_in_grpcio():
             await self._call.write(self._encode(request))
+
+    async def initial_metadata(self) -> None:
+        """Opens the call without a request, and waits for the headers of the response."""
+        connection = self._call._connection
+        connection.waiting[self._call] = None
+        connection.admit()
+        connection.flush()
+        await until(lambda: self._call._received_headers, "the headers of the response", within_s=1)
 
     async def read(self):
         """The next response, or `grpc.aio.EOF`."""

@@ -23,11 +23,13 @@ import sys
 import tempfile
 import traceback
 from collections.abc import Callable, Coroutine, Iterator
+from operator import methodcaller
 from pathlib import Path
 from typing import Any, TypeVar
 from unittest.mock import patch
 
 from holdfast._shared import system
+from holdfast_raft.platform import operating_system
 from holdfast_raft.simulation.world import QUICK, World
 
 from tests.virtual.loop import VirtualLoop
@@ -190,6 +192,7 @@ def _in_place_of_the_system(world: VirtualWorld) -> Iterator[None]:
     root = logging.getLogger()
     with contextlib.ExitStack() as stack:
         stack.enter_context(patch.multiple(system, **seams))
+        stack.enter_context(patch.object(operating_system, "unread_bytes", methodcaller("waiting_bytes")))
         stack.callback(random.setstate, random.getstate())
         random.seed(world.seed)
         stack.callback(root.setLevel, root.level)

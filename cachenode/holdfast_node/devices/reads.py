@@ -42,8 +42,11 @@ class DeviceReads(CallGets):
         """Ends by the deadline of the call. Fails with HoldfastError."""
         reading: Reading = asyncio.get_running_loop().create_future()
         get = Get(key, call, (asking, reading))
+        context = self._context
         # The callers of a batch all count as this node, but each was cleared at its own time.
-        if self._context.gate.is_active and not call.caller.readable(asking.namespace):
+        is_in_doubt = context.gate.is_active and not call.caller.readable(asking.namespace)
+        # A batch waits in the tenant's queue as a whole.
+        if is_in_doubt or (call.is_admitted and context.tenants.of(asking.namespace).rates.buckets):
             self._pass_on(get)
         else:
             self.add(asking, get)

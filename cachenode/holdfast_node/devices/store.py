@@ -21,7 +21,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices.reads import asking_at
 from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL, TRIALS_LEVEL
-from holdfast_node.requests.call import Call
+from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Asked
@@ -68,6 +68,7 @@ class ClusterStore:
         self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
+        self._is_admitted = False
         self.now_ms, self.home, self.age_ms = 0, home, 0
         self._followed = b""
         self._origin: Origin | None = None  # of the latest answer about that key
@@ -117,8 +118,8 @@ class ClusterStore:
 
     def _step(self) -> Call:
         """The call for one operation. Ending it releases the memory of the answer."""
-        step = Call(self._caller, self._context.now())
-        step.deadline, step.spans = self._call.deadline, self._call.spans
+        step = Step(self._call, self._caller, self._context.now())
+        step.is_admitted = self._is_admitted
         if not self._has_begun:  # the first operation accounts for the wait in the queue
             self._has_begun, step.waits_since = True, self._call.began
         if step.deadline <= step.began or self._call.is_over:
@@ -144,6 +145,7 @@ class ClusterStore:
         return wire.token_bytes(Token(self._context.cluster_id, [entry], self._context.incarnation))
 
     def _answered(self, key: bytes, answers: Origin, *, is_primary: bool) -> None:
+        self._is_admitted = True
         self.now_ms, self._answered_at = answers.stamp_ms or self._context.wall_ms(), self._context.now()
         if self._followed and key == self._followed:
             self._origin = answers

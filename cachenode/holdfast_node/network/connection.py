@@ -11,6 +11,7 @@ import asyncio
 import logging
 import math
 import random
+import socket
 import ssl
 from collections.abc import Callable, Collection
 from functools import partial
@@ -27,6 +28,7 @@ from holdfast_node.network.grpc_connection import GrpcConnection
 from holdfast_node.network.http1_connection import Http1Connection, refusal_of
 from holdfast_node.network.http2 import PREFACE_START
 from holdfast_node.network.pacer import Pacer
+from holdfast_node.network.pauses import HUNG_UP
 from holdfast_node.network.port import Port
 from holdfast_node.requests.caller import Credentials, proof_of
 from holdfast_node.web.exchange import OFF
@@ -54,10 +56,17 @@ class Connection(asyncio.BufferedProtocol):
         credentials: what the socket and TLS show of the client.
         node_secret: the latest that the client has sent.
         is_full: the socket takes no more output at present.
+        mark: of the input that is being handled; see pauses.py.
+        backlog_bytes: the input that has waited through a pause, and has not been handled yet.
     """
 
     def __init__(
-        self, port: Port, tls: ssl.SSLContext | None, age_s: float, lost: Callable[[Connection], None]
+        self,
+        port: Port,
+        accepted: socket.socket,
+        tls: ssl.SSLContext | None,
+        age_s: float,
+        lost: Callable[[Connection], None],
     ) -> None:
         """age_s: when the client is asked to connect again, so that its certificate is checked again."""
         self.credentials = Credentials(is_local=port.is_local)
@@ -66,7 +75,11 @@ class Connection(asyncio.BufferedProtocol):
         self.grpc: GrpcConnection | None = None
         self.direct: AcceptedDirect | None = None
         self.http1: Http1Connection | None = None
+        self.mark = 0.0
+        self.backlog_bytes = 0
+        self._after_backlog: list[Callable[[], None]] = []
         self._port = port
+        self._socket = accepted
         self._lost = lost
         self._transport: asyncio.Transport
         self._tls = None if tls is None else TlsSession(tls, self._send)
@@ -74,7 +87,7 @@ class Connection(asyncio.BufferedProtocol):
         self._first = b""  # before the protocol is known
         self._waiting = b""  # for the pacer
         self._silent_checks = self._unopened_checks = 0
-        self._backlog_bytes = self._discarded_bytes = 0
+        self._unsent_bytes = self._discarded_bytes = 0
         self._discarded_bytes_max = DISCARDED_BYTES_MAX
         self._is_closed = self._is_leaving = self._has_eof = self._has_close_notify = False
         self._valid_until = math.inf
@@ -92,6 +105,9 @@ class Connection(asyncio.BufferedProtocol):
     # ---- input ----
 
     def get_buffer(self, _: int) -> memoryview:
+        self._port.pauses.check()
+        if not (self.backlog_bytes or self._waiting):
+            self.mark = self._port.pauses.total_s
         return _BUFFER if self.direct else _FOR_GRPC if self._pacer.has_time else _FOR_WAITING
 
     def buffer_updated(self, size: int) -> None:
@@ -126,7 +142,37 @@ class Connection(asyncio.BufferedProtocol):
                 log.exception("rpc.connection_failed peer=%s", self.credentials.peer)
                 self.abort()
 
+    def mark_waiting_input(self, mark: float) -> None:
+        """Called after a pause of the node. Everything that has arrived by now gets this mark."""
+        is_marked = self.backlog_bytes or self._waiting
+        self.backlog_bytes = len(self._waiting) + operating_system.unread_bytes(self._socket)
+        if self.backlog_bytes and not self._is_closed and operating_system.is_closed_by_peer(self._socket):
+            self.mark = HUNG_UP
+        elif self.backlog_bytes and not is_marked:
+            self.mark = mark
+
+    def after_backlog(self, work: Callable[[], None]) -> None:
+        """Runs `work` once the backlog has been read. The rest of it may cancel a call that it has begun."""
+        if self.backlog_bytes:
+            self._after_backlog.append(work)
+        else:
+            self._port.pacer.defer(work)
+
+    def has_unread_input(self) -> bool:
+        """Whether data or the end of the input waits to be read."""
+        if self._waiting or operating_system.unread_bytes(self._socket):
+            return True
+        return not self._transport.is_closing() and operating_system.is_closed_by_peer(self._socket)
+
     def _receive(self, data: Any) -> None:
+        self.backlog_bytes = max(0, self.backlog_bytes - len(data))
+        self._dispatch(data)
+        if self._after_backlog and not self.backlog_bytes:
+            for work in self._after_backlog:
+                self._port.pacer.defer(work)
+            self._after_backlog = []
+
+    def _dispatch(self, data: Any) -> None:
         if self._tls is not None:
             encrypted, data = data, bytearray()
             try:
@@ -268,7 +314,7 @@ class Connection(asyncio.BufferedProtocol):
         elif self.grpc is not None and self.grpc.h2.is_open:
             self._silent_checks = 0 if self._takes_output() or self._waiting else self._silent_checks + 1
             self.grpc.check(self._silent_checks)
-            checks_max = self._port.close_after_checks if self._backlog_bytes else limits.SILENT_CHECKS_MAX
+            checks_max = self._port.close_after_checks if self._unsent_bytes else limits.SILENT_CHECKS_MAX
             if self._silent_checks >= checks_max:
                 self.abort()
         elif not (self._takes_output() or self._waiting):  # before the preface, or after `close`
@@ -286,10 +332,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def _takes_output(self) -> bool:
         """Whether the backlog has shrunk since the last check. A slow client gets a ping only after it."""
-        before = self._backlog_bytes
+        before = self._unsent_bytes
         in_kernel = operating_system.unsent_bytes(self._transport.get_extra_info("socket"))
-        self._backlog_bytes = self.unwritten_bytes() + in_kernel
-        return self._backlog_bytes < before
+        self._unsent_bytes = self.unwritten_bytes() + in_kernel
+        return self._unsent_bytes < before
 
     @property
     def is_busy(self) -> bool:
@@ -359,6 +405,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_closed, self.is_full = True, False
         speaker = self.grpc or self.direct or self.http1
         self.grpc = self.direct = self.http1 = self._tls = None  # cycles
+        self._after_backlog = []
         if speaker is not None:
             speaker.on_lost()
 

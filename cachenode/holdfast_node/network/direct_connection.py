@@ -23,6 +23,7 @@ from holdfast.errors import HoldfastError
 from holdfast_raft.platform import operating_system
 
 from holdfast_node import limits
+from holdfast_node.network.pauses import Marks
 from holdfast_node.network.port import Port, Socket
 from holdfast_node.node.forwarder import NODE_KEY
 from holdfast_node.requests.call import Call
@@ -30,6 +31,7 @@ from holdfast_node.requests.caller import Credentials
 
 UNCOUNTED_BYTES: Final = 16 * limits.KIB
 """Unread input up to this size is not counted. The limit on connections bounds its sum."""
+LENGTH_BYTES: Final = len(framed(b""))
 
 
 class AcceptedDirect(DirectConnection):
@@ -44,6 +46,8 @@ class AcceptedDirect(DirectConnection):
         self.held_bytes = 0
         self._socket, self._port = socket, port
         self._stalled_checks = 0
+        self._marks = Marks()
+        self._call: Call | None = None
         self.task = asyncio.create_task(self._serve())
 
     async def _serve(self) -> None:
@@ -53,7 +57,7 @@ class AcceptedDirect(DirectConnection):
             stack.callback(self.cancel)
             async with asyncio.timeout(limits.PREFACE_S):
                 credentials = await self._open()
-            call = Call(port.caller_of(credentials), port.now())
+            call = self._call = Call(port.caller_of(credentials), port.now())
             call.stream = self
             await port.direct(None, call)
 
@@ -72,12 +76,17 @@ class AcceptedDirect(DirectConnection):
     def receive(self, data: bytes | memoryview) -> None:
         """Takes decrypted bytes."""
         self._stalled_checks = 0
+        self._marks.add(len(data), self._socket.mark)
         self.data_received(data)  # type: ignore[arg-type]  # it only appends them
         if len(self._buffer) > UNCOUNTED_BYTES and not self._port.received.hold(self, len(self._buffer)):
             self.evict()
 
     async def read(self, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
         message = await DirectConnection.read(self, bytes_max)
+        if message is not EOF:
+            mark = self._marks.take(LENGTH_BYTES + len(message))
+            if self._call is not None:
+                self._call.paused_s = self._port.pauses.since(mark)
         if self.held_bytes:
             left = len(self._buffer)
             self._port.received.hold(self, left if left > UNCOUNTED_BYTES else 0)
@@ -109,4 +118,5 @@ class AcceptedDirect(DirectConnection):
         self._port.received.hold(self, 0)
         self.connection_lost(None)
         self.task.cancel()
-        del self.task  # a cycle, through the traceback of its cancellation
+        self._call = None  # a cycle
+        del self.task  # another one, through the traceback of its cancellation

@@ -2,6 +2,7 @@
 
 Invariants:
 - A unary request starts when the client has sent all of it.
+- The backlog of a pause is read to its end before any of its requests starts, since it may cancel them.
 - A stream of requests is read only as far as its handler reads it, plus one window.
 - Received bytes count against the node's budget (memory.py) until they are read, or until their handler
   has finished with them.
@@ -28,7 +29,8 @@ from holdfast.types import Outcome
 
 from holdfast_node import limits
 from holdfast_node.network.http2 import CANCEL, NO_ERROR, Headers, Http2
-from holdfast_node.network.port import Port
+from holdfast_node.network.pauses import Marks
+from holdfast_node.network.port import Port, Socket
 from holdfast_node.requests.call import PUSHBACK_KEY, Call, Code, StatusError
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.events import Divisible, Events
@@ -66,6 +68,7 @@ class Owner(Protocol):
 
     h2: Http2
     port: Port
+    socket: Socket
     blocked: dict[Writer, None]
     is_uploading: bool
     streaming: int
@@ -89,6 +92,7 @@ class GrpcCall(Call, Divisible):
         "_has_head",
         "_in_a_row",
         "_is_finished",
+        "_marks",
         "_number",
         "_owner",
         "_queued",
@@ -107,6 +111,7 @@ class GrpcCall(Call, Divisible):
         self, owner: Owner, number: int, method: Method, caller: Caller, now: float, timeout_s: float | None
     ) -> None:
         Call.__init__(self, caller, now, timeout_s)
+        self.paused_s = owner.port.pauses.since(owner.socket.mark)
         self._owner = owner
         self._number = number
         self.method = method
@@ -124,6 +129,8 @@ class GrpcCall(Call, Divisible):
             self._readable: asyncio.Future[None] | None = None
             self._writable: asyncio.Future[None] | None = None
             self._unconsumed = self._in_a_row = 0
+        if method.takes_stream:
+            self._marks = Marks()
 
     @property
     def gives_stream(self) -> bool:
@@ -131,10 +138,16 @@ class GrpcCall(Call, Divisible):
 
     def start(self, data: bytes = b"") -> None:
         """Passes the call to its handler."""
+        owner = self._owner
+        if self._is_finished:
+            return
+        if owner.socket.backlog_bytes:
+            owner.socket.after_backlog(partial(self.start, data))
+            return
+        owner.port.methods.start(self.method, data, self)
         if self.timeout_s is not None and not self.method.is_quick:  # a quick one keeps its deadline itself
-            left_s = self.began + min(self.timeout_s, 1e8) - self._owner.port.now()
+            left_s = self.began + min(self.timeout_s, 1e8) - owner.port.now()
             self._timer = asyncio.get_running_loop().call_later(left_s, self._expire)
-        self._owner.port.methods.start(self.method, data, self)
 
     def _expire(self) -> None:
         self.finish(StatusError(Code.DEADLINE_EXCEEDED, "the deadline of the call has passed"))
@@ -150,6 +163,7 @@ class GrpcCall(Call, Divisible):
             h2.consume(self._number, size)
         elif self.method.takes_stream:
             self._unconsumed += size
+            self._marks.add(size, self._owner.socket.mark)
             self._append(data)
             if self._readable is not None and not self._readable.done():
                 self._readable.set_result(None)
@@ -283,6 +297,7 @@ class GrpcCall(Call, Divisible):
                 if self._buffer:
                     raise self._cut_off()
                 return EOF
+            self._send_head()  # some clients, such as Rust's tonic, wait for it before their first request
             # All that the buffer has is a part of the next message. Small ones need no flush each.
             if self._buffer or self._unconsumed > self._owner.port.window_bytes // 8:
                 self._consume()
@@ -290,6 +305,9 @@ class GrpcCall(Call, Divisible):
             self._readable = asyncio.get_running_loop().create_future()
             await self._readable
         self._readable = None
+        if self._owner.socket.backlog_bytes:
+            await self._wait_for_backlog()
+        self.paused_s = self._owner.port.pauses.since(self._marks.take(end))
         if self._buffer and self._buffer[0]:  # a few compressed bytes can take a whole pass of the loop
             data = await self._owner.port.pacer.run(partial(self._take, end))
         else:
@@ -297,6 +315,11 @@ class GrpcCall(Call, Divisible):
         self._hold(len(self._buffer or b""))
         self._owner.port.received.renew(self)
         return data
+
+    async def _wait_for_backlog(self) -> None:
+        is_read = asyncio.Event()
+        self._owner.socket.after_backlog(is_read.set)
+        await is_read.wait()
 
     def _consume(self) -> None:
         if self._unconsumed:
@@ -334,13 +357,17 @@ class GrpcCall(Call, Divisible):
         if self._is_finished:
             return False
         owner = self._owner
-        if not self._has_head:
-            self._has_head = True
-            owner.h2.send_headers(self._number, _HEAD)
+        self._send_head()
         owner.h2.send_data(self._number, data)
         owner.h2.unsolicited = 0
         owner.flush_soon()
         return True
+
+    def _send_head(self) -> None:
+        if not (self._has_head or self._is_finished):
+            self._has_head = True
+            self._owner.h2.send_headers(self._number, _HEAD)
+            self._owner.flush_soon()
 
     def _block(self) -> asyncio.Future[None]:
         self._owner.blocked[self] = None

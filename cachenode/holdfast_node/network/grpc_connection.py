@@ -71,12 +71,12 @@ class GrpcConnection:
         "_is_leaving",
         "_is_pong_due",
         "_repeated",
-        "_socket",
         "blocked",
         "h2",
         "held_bytes",
         "is_uploading",
         "port",
+        "socket",
         "streaming",
     )
 
@@ -85,7 +85,7 @@ class GrpcConnection:
         self.h2 = Http2(self._accept, port.window_bytes)
         self.blocked: dict[Writer, None] = {}
         self.held_bytes = self.streaming = 0
-        self._socket = socket
+        self.socket = socket
         self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False
         # The latest caller. Only who it is is kept: its permissions are looked up for each call.
         self._authorization: bytes | None = None
@@ -120,8 +120,8 @@ class GrpcConnection:
             self._break(problem)
 
     def _break(self, problem: BrokenError) -> None:
-        log.debug("rpc.connection_broken peer=%s: %s", self._socket.credentials.peer, problem)
-        self._socket.write(problem.farewell)
+        log.debug("rpc.connection_broken peer=%s: %s", self.socket.credentials.peer, problem)
+        self.socket.write(problem.farewell)
         self.h2.release()
         self.flush_soon()
 
@@ -139,14 +139,14 @@ class GrpcConnection:
             or (key is not None and not _is_only_key(key, headers))
             or is_last
             or port.calls.open >= limits.NODE_CALLS_MAX
-            or self._socket.credentials.holder.is_shut_out
+            or self.socket.credentials.holder.is_shut_out
         ):
             self._accept_new(number, headers, is_last)
             return
         call = GrpcCall(self, number, known.method, known.caller, port.now(), timeout_s)
         if key is not None:
             call.metadata = Metadata(
-                key.decode("latin-1"), None, call.began, self._socket.may_have_old_requests
+                key.decode("latin-1"), None, call.began, self.socket.may_have_old_requests
             )
         self.h2.streams[number] = call
         port.calls.open += 1
@@ -171,7 +171,7 @@ class GrpcConnection:
             self._describe(call, fields, headers)
         self.h2.streams[number] = call
         port.calls.open += 1
-        holder = self._socket.credentials.holder
+        holder = self.socket.credentials.holder
         if fields[b":method"] != b"POST" or not is_grpc:
             call.refuse_http(fields[b":method"])
         elif (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
@@ -208,7 +208,7 @@ class GrpcConnection:
                 for name in (_IDEMPOTENCY, _NAMESPACE)
                 if name in fields
             }
-            call.metadata = Metadata.of(ours, call.began, self._socket.may_have_old_requests)
+            call.metadata = Metadata.of(ours, call.began, self.socket.may_have_old_requests)
         call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
 
     def _accept_http(self, number: int, headers: Headers, is_last: bool) -> None:
@@ -217,8 +217,9 @@ class GrpcConnection:
             return
         fields = dict(headers)
         request = request_of(fields[b":method"], fields.get(b":path", b""), headers)
-        self.h2.streams[number] = exchange = Http2Exchange(self, number, request, self._socket)
-        self.port.pacer.defer(exchange.open)  # one read can bring thousands, each far dearer than a gRPC call
+        self.h2.streams[number] = exchange = Http2Exchange(self, number, request)
+        # Never at once: one read can bring thousands, each far dearer than a gRPC call.
+        self.socket.after_backlog(exchange.open)
         if is_last:
             exchange.on_data(b"", True)
 
@@ -245,7 +246,7 @@ class GrpcConnection:
             value = fields.get(name)
             return None if value is None else value[: limits.AUTHORIZATION_BYTES_MAX].decode(errors="replace")
 
-        credentials = self._socket.credentials._replace(authorization=text(b"authorization"))
+        credentials = self.socket.credentials._replace(authorization=text(b"authorization"))
         if _NODE in fields and self.port.trusts_nodes:
             acting_for = text(_FOR)
             credentials = credentials._replace(
@@ -253,7 +254,7 @@ class GrpcConnection:
                 acting_for=NODE if acting_for is None else acting_for,
                 evidence=fields.get(_WITH, b"").decode(errors="replace"),
             )
-            self._socket.node_secret = credentials.node_secret
+            self.socket.node_secret = credentials.node_secret
             return self.port.caller_of(credentials)
         self._authorization, self._caller = fields.get(b"authorization"), self.port.caller_of(credentials)
         return self._caller
@@ -279,7 +280,7 @@ class GrpcConnection:
     def flush(self) -> None:
         """Sends what the client's windows and its socket have room for."""
         self._is_flush_due = False
-        h2, socket = self.h2, self._socket
+        h2, socket = self.h2, self.socket
         if not (socket.is_full or h2.is_over):
             self._send()
         if h2.is_over and not socket.is_full:  # until then its output is counted
@@ -289,21 +290,21 @@ class GrpcConnection:
 
     def _send(self) -> None:
         try:
-            self._socket.write(self.h2.output())
+            self.socket.write(self.h2.output())
             for call in list(self.blocked):
                 call.wake_writer()
         except BrokenError as problem:
             self._break(problem)
         except Exception:  # the other connections of this pass must still be flushed
-            log.exception("rpc.connection_failed peer=%s", self._socket.credentials.peer)
-            self._socket.abort()
+            log.exception("rpc.connection_failed peer=%s", self.socket.credentials.peer)
+            self.socket.abort()
 
     def evict(self) -> None:
         """Closes the connection, because its client does not take its responses."""
         log.warning(
-            "rpc.client_too_slow peer=%s: it has not taken its responses", self._socket.credentials.peer
+            "rpc.client_too_slow peer=%s: it has not taken its responses", self.socket.credentials.peer
         )
-        self._socket.abort()
+        self.socket.abort()
 
     # ---- the end ----
 
@@ -313,7 +314,7 @@ class GrpcConnection:
         if silent_checks and not silent_checks % self.port.ping_after_checks:
             self.h2.ping()
             self.flush_soon()
-        is_full = self._socket.is_full  # then it is not read
+        is_full = self.socket.is_full  # then it is not read
         check = methodcaller("check", is_full=is_full, is_held_up=is_full or self.is_uploading)
         self.is_uploading = False
         in_steps(list(self.h2.streams.values()), check)

@@ -24,6 +24,8 @@ IDLE_CHECKS_MAX: Final = 22
 """Between requests. It is longer than the 60 s of nginx, so that the proxy closes first."""
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 7, 3
 """HTTP/1.1 has no ping, so the kernel finds a client that has vanished."""
+HALF_CLOSE_S: Final = 0.05
+"""A client that ends its output this soon after a request still wants the response. Later, it has hung up."""
 
 
 def refusal_of(message: str) -> bytes:
@@ -37,8 +39,11 @@ class Http1Exchange(HttpExchange):
     """The present request of a connection."""
 
     def __init__(self, owner: Http1Connection, request: Request) -> None:
-        super().__init__(owner.port, request, owner.socket)
         self._owner = owner
+        super().__init__(owner.port, request, owner.socket)
+
+    def _input_mark(self) -> float:
+        return self._owner.mark
 
     def _send_head(self, status: int, headers: Headers) -> None:
         self._owner.framing.send_head(status, headers)
@@ -56,16 +61,24 @@ class Http1Exchange(HttpExchange):
 
 
 class Http1Connection:
-    """See the module docstring. held_bytes: of responses that wait for the client."""
+    """Reads requests and sends their responses, in turn.
+
+    Attributes:
+        held_bytes: of responses that wait for the client.
+        mark: of the oldest unread input; see pauses.py.
+    """
 
     def __init__(self, below: Socket, transport: asyncio.Transport, port: Port) -> None:
         self.socket, self.port = below, port
         self.framing = Http1(below.write, limits.HEADER_BYTES_MAX)
         self.held_bytes = 0
+        self.mark = 0.0
         self._exchange: Http1Exchange | None = None
         self._transport = transport
         self._idle_checks = self._head_checks = 0
         self._reads = True
+        self._may_half_close = True
+        self._half_close_timer: asyncio.TimerHandle | None = None
         self._is_lost = self._is_due = self._is_paused = self._has_eof = False
         own = transport.get_extra_info("socket")
         if own.family != socket.AF_UNIX:
@@ -86,13 +99,33 @@ class Http1Connection:
     def receive(self, data: bytes | memoryview) -> None:
         """Takes decrypted bytes."""
         if self._reads:
+            if not self.framing.unread:
+                self.mark = self.socket.mark
             self.framing.unread += data
+            self._allow_half_close()
             self._read()
 
+    def _allow_half_close(self) -> None:
+        if self._half_close_timer is not None:
+            self._half_close_timer.cancel()
+        self._may_half_close = True
+        self._half_close_timer = asyncio.get_running_loop().call_later(HALF_CLOSE_S, self._end_half_close)
+
+    def _end_half_close(self) -> None:
+        """On a busy node, the end of the input may have arrived in time without having been read."""
+        self._half_close_timer = None
+        self._may_half_close = not self._is_lost and self.socket.has_unread_input()
+
     def on_eof(self) -> None:
-        """The client sends no more. It still gets the responses to complete requests, except streams."""
-        self._has_eof = True
-        self.go_on_soon()
+        """The client sends no more. After a half-close it still gets its responses, except streams."""
+        is_first, self._has_eof = not self._has_eof, True
+        exchange = self._exchange
+        is_unanswered = exchange is not None and not (exchange.has_head or exchange.takes_stream)
+        if is_first and is_unanswered and not self._may_half_close:
+            self.socket.abort()
+            self._end_exchange()  # now, so that it makes no further attempt
+        else:
+            self.go_on_soon()
 
     def _read(self) -> None:
         try:

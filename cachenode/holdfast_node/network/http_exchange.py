@@ -20,6 +20,7 @@ from holdfast.types import Outcome
 from holdfast_node import limits
 from holdfast_node.network.grpc_call import UNCOUNTED_BYTES, WRITE_AHEAD_BYTES, Owner
 from holdfast_node.network.http2 import CANCEL, NO_ERROR
+from holdfast_node.network.pauses import Marks
 from holdfast_node.network.port import Port, Socket
 from holdfast_node.requests.call import Metadata
 from holdfast_node.web.exchange import Headers, Request, Response
@@ -62,6 +63,7 @@ class HttpExchange:
     def __init__(self, port: Port, request: Request, socket: Socket) -> None:
         assert port.site is not None, "only then does a port make exchanges"
         self.request, self.body, self.began = request, b"", port.now()
+        self.paused_s = port.pauses.since(self._input_mark())
         self.metadata = Metadata.of(request.headers, self.began, socket.may_have_old_requests)
         credentials = socket.credentials
         if (authorization := request.headers.get("authorization")) is not None:
@@ -75,12 +77,17 @@ class HttpExchange:
         self._is_shut_out = credentials.holder.is_shut_out
         self._awaits_body = False  # it has passed the checks, and is served when its body is complete
         self._buffer = bytearray()
+        self._marks = Marks()
         self._wanted_bytes = 0  # for which `read` waits
         self._counted_head_bytes = self._upload_checks = 0
         self._at_end: list[Callable[[], object]] | None = []
         self._readable, self._writable = asyncio.Event(), asyncio.Event()
         port.calls.open += 1
         port.calls.streaming += self.gives_stream
+
+    def _input_mark(self) -> float:
+        """The mark of the input that the connection is passing on; see pauses.py."""
+        raise NotImplementedError
 
     def open(self) -> None:
         """Refuses the request if its head is reason enough. Otherwise serves it, now or after its body."""
@@ -130,6 +137,7 @@ class HttpExchange:
             return
         self.stalled_checks = 0
         self._buffer += data
+        self._marks.add(len(data), self._input_mark())
         self._readable.set()
         if self._fits(len(self._buffer)) and self._hold() and is_last and self._awaits_body:
             self._serve()
@@ -157,11 +165,13 @@ class HttpExchange:
         self.refuse(429, _no_memory())
 
     def _serve(self) -> None:
+        if "connect-timeout-ms" not in self.request.headers:
+            self.began = self._port.now()
+            if self._buffer and not self.takes_stream:
+                self._count_pauses(len(self._buffer))
         if not self.takes_stream:
             self.body, self._buffer = bytes(self._buffer), bytearray()
             self._protect()
-        if "connect-timeout-ms" not in self.request.headers:
-            self.began = self._port.now()
         try:
             self._site.serve(self)
         except Exception:
@@ -177,9 +187,14 @@ class HttpExchange:
             await self._readable.wait()
         data, self._wanted_bytes = bytes(self._buffer[:size_bytes]), 0
         del self._buffer[:size_bytes]
+        if data:
+            self._count_pauses(len(data))
         self._hold()
         self._port.received.renew(self)
         return data
+
+    def _count_pauses(self, taken_bytes: int) -> None:
+        self.paused_s = self._port.pauses.since(self._marks.take(taken_bytes))
 
     def _ask_for_more(self) -> None:
         """Lets the client continue if `has_room` has held it back."""
@@ -288,10 +303,13 @@ class HttpExchange:
 class Http2Exchange(HttpExchange):
     """An exchange on a stream of HTTP/2."""
 
-    def __init__(self, owner: Owner, number: int, request: Request, socket: Socket) -> None:
-        super().__init__(owner.port, request, socket)
+    def __init__(self, owner: Owner, number: int, request: Request) -> None:
         self._owner, self._number = owner, number
         self._queued = self._unconsumed = 0
+        super().__init__(owner.port, request, owner.socket)
+
+    def _input_mark(self) -> float:
+        return self._owner.socket.mark
 
     def open(self) -> None:
         super().open()

@@ -119,6 +119,15 @@ class Listener:
                 for _ in range(self._silent_max):
                     self._accepted(*listening.accept())
 
+    def serve_waiting(self) -> None:
+        """Serves now every connection that has sent something, also those that are not accepted yet."""
+        for listening in self._sockets:
+            with contextlib.suppress(OSError):  # none is left
+                for _ in range(socket.SOMAXCONN):
+                    self._accepted(*listening.accept())
+        for connection in list(filter(operating_system.unread_bytes, self._silent)):
+            self._look(connection)
+
     def close(self) -> None:
         """Stops listening, and closes the silent connections. Idempotent."""
         self.stop_listening()

@@ -1,42 +1,102 @@
-"""Detects a pause of the process or its machine. After one, sockets may hold requests of any age."""
+"""Measures the time in which the node's event loop has not run, so that it counts against waiting requests.
+
+A request does not say when it was sent. So input that is waiting when a pause ends is taken to have arrived
+before the pause began. Input carries a *mark*: the total of all pauses before its arrival.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from typing import Final
 
 from holdfast._shared import system
 
 from holdfast_node import limits
 
-TICK_S: Final = 1.0
+TICK_S: Final = 0.1
+PAUSE_S_MIN: Final = 0.25
+"""A shorter gap between two readings of the clock is no pause."""
 BACKLOG_S: Final = 3.0
-"""The kernel opens connections during a pause. The node has accepted them within this time."""
+"""Connections that the network has held back during a long pause are accepted within this time."""
+HUNG_UP: Final = -math.inf
+"""The mark of input whose sender has hung up during a pause. No timeout is long enough for it."""
 
 
 class Pauses:
-    """See the module docstring. Times are monotonic seconds."""
+    """Detects pauses of the process or its machine. total_s: the sum of all pauses so far."""
 
-    def __init__(self) -> None:
-        self._seen = system.monotonic(), system.wall()
-        self._ended_at = -math.inf
+    def __init__(self, on_pause: Callable[[float], None]) -> None:
+        """on_pause: called after each pause, with the mark for the input that is waiting."""
+        self.total_s = 0.0
+        self._on_pause = on_pause
+        self._seen_at, self._seen_wall = system.elapsed(), system.wall()
+        self._long_pause_ended_at = -math.inf
         self._tick()
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
-        self._look()
+        self._check_both_clocks()
 
-    def _look(self) -> None:
-        """Only the wall clock shows that a machine was suspended."""
-        before, self._seen = self._seen, (system.monotonic(), system.wall())
-        if max(self._seen[0] - before[0], self._seen[1] - before[1]) > limits.IDEMPOTENCY_PAUSE_S:
-            self._ended_at = self._seen[0]
+    def check(self) -> None:
+        """Looks for a pause. Call it before reading a socket, which may happen before the timer runs."""
+        before, self._seen_at = self._seen_at, system.elapsed()
+        if (gap_s := self._seen_at - before) > PAUSE_S_MIN:
+            mark = self.total_s
+            self.total_s += gap_s
+            if gap_s > limits.IDEMPOTENCY_PAUSE_S:
+                self._long_pause_ended_at = system.monotonic()
+            self._on_pause(mark)
+            self._seen_at = system.elapsed()  # or the work of `on_pause` could count as the next pause
+
+    def _check_both_clocks(self) -> None:
+        """Only the wall clock shows that some virtual machines were suspended."""
+        self.check()
+        before, self._seen_wall = self._seen_wall, system.wall()
+        if self._seen_wall - before > limits.IDEMPOTENCY_PAUSE_S:
+            self._long_pause_ended_at = system.monotonic()
+
+    def since(self, mark: float) -> float:
+        """The seconds of all pauses through which input with this mark has waited."""
+        self.check()
+        return self.total_s - mark
 
     def affects(self, accepted_at: float) -> bool:
-        """Whether a connection may have been open during a long pause."""
-        self._look()  # after a pause, sockets may be read before the timer runs
-        return accepted_at <= self._ended_at + BACKLOG_S
+        """Whether a connection may have been open during a long pause. accepted_at: in monotonic seconds.
+
+        Its sender may then hold back requests of any age, which no mark covers.
+        """
+        self._check_both_clocks()
+        return accepted_at <= self._long_pause_ended_at + BACKLOG_S
 
     def close(self) -> None:
         self._timer.cancel()
+
+
+class Marks:
+    """The marks of the bytes in a stream's buffer, oldest first."""
+
+    __slots__ = ("_marks", "_sizes")
+
+    def __init__(self) -> None:
+        self._marks: list[float] = []
+        self._sizes: list[int] = []
+
+    def add(self, size_bytes: int, mark: float) -> None:
+        """Records bytes that were appended to the buffer."""
+        if self._marks and self._marks[-1] == mark:
+            self._sizes[-1] += size_bytes
+        elif size_bytes:
+            self._marks.append(mark)
+            self._sizes.append(size_bytes)
+
+    def take(self, size_bytes: int) -> float:
+        """Forgets at least one byte at the start of the buffer. Returns the mark of the first."""
+        first = self._marks[0]
+        self._sizes[0] -= size_bytes
+        while self._sizes and self._sizes[0] <= 0:
+            del self._marks[0]
+            if excess := -self._sizes.pop(0):
+                self._sizes[0] -= excess
+        return first

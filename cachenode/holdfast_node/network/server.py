@@ -141,7 +141,7 @@ class Server:
             now=context.now,
             caller_of=context.caller,
             calls=self.calls,
-            pauses=Pauses(),
+            pauses=Pauses(self._mark_waiting_input),
             received=self.received,
             untaken=self.untaken,
             methods=methods,
@@ -208,7 +208,8 @@ class Server:
     def _serve(self, accepted: socket.socket, port: Port, tls: ssl.SSLContext | None) -> None:
         settings, slot = self._config.tls, next(self._next_slot)
         age_s = math.inf if settings is None else settings.connection_age_ms / 1000
-        connection = Connection(port, tls, age_s, partial(self._lost, slot))
+        connection = Connection(port, accepted, tls, age_s, partial(self._lost, slot))
+        slot[connection] = None
         if self._is_draining or (port is self._shared_port and self._shared is None):
             connection.say_goodbye()
         self._count += 1
@@ -219,7 +220,6 @@ class Server:
     async def _open(
         self, accepted: socket.socket, connection: Connection, slot: dict[Connection, None]
     ) -> None:
-        slot[connection] = None
         try:
             await self._loop.connect_accepted_socket(lambda: connection, accepted)
         except OSError:
@@ -230,6 +230,12 @@ class Server:
         if connection in slot:
             del slot[connection]
             self._count -= 1
+
+    def _mark_waiting_input(self, mark: float) -> None:
+        for listener in self._listeners:
+            listener.serve_waiting()
+        for connection in self._connections():
+            connection.mark_waiting_input(mark)
 
     def _check(self, slot: int) -> None:
         self._timer = None

@@ -217,7 +217,8 @@ class Routing(Generic[H]):
 
     def unknown_namespace(self, namespace: str) -> HoldfastError:
         """The error for a namespace without map entries."""
-        return error(Reason.UNKNOWN_NAMESPACE, f"no namespace is called {namespace!r}", field="namespace")
+        message = f"no namespace is called {namespace[:80]!r}"
+        return error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
 
     def _one_of(self, entries: tuple[MapEntry, ...], advice: str) -> H | HoldfastError:
         if len(entries) > 1:

@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Any, Final, NamedTuple, Protocol
 
+from holdfast.errors import HoldfastError, Reason, error
+
 from holdfast_node import limits
 from holdfast_node.requests.caller import Caller, Clearance
 from holdfast_node.tracing.spans import Span
@@ -91,6 +93,8 @@ class Call:
     Attributes:
         timeout_s: as the client has set it; None: it has set none.
         deadline: when a unary call must have its answer, in monotonic seconds.
+        paused_s: how long its request, or the latest of its stream, has waited through pauses of the node.
+        is_admitted: it continues a call that was admitted, so limits charge it but do not refuse it.
         is_forwarded: another node has forwarded it, so it is not forwarded again.
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         needs_majority: it has the header `holdfast-majority`, so a node outside the majority refuses it.
@@ -109,11 +113,13 @@ class Call:
         "caller",
         "clearance",
         "deadline",
+        "is_admitted",
         "is_forwarded",
         "is_over",
         "is_repeated",
         "metadata",
         "needs_majority",
+        "paused_s",
         "spans",
         "stream",
         "timeout_s",
@@ -133,6 +139,8 @@ class Call:
             allowed_s = _MAX_S
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
         self.is_forwarded = self.is_repeated = self.was_tried = self.is_over = self.needs_majority = False
+        self.is_admitted = False
+        self.paused_s = 0.0
         self.traceparent = self.tracestate = b""
         self.metadata: Metadata | None = None
         self.clearance: Clearance | None = None
@@ -143,6 +151,19 @@ class Call:
     def idempotency_key(self) -> str:
         """Empty: it has none."""
         return (self.metadata and self.metadata.idempotency_key) or ""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for its answer any more. No further attempt may then start."""
+        return self.is_over
+
+    def deduct_pauses(self) -> None:
+        """Takes `paused_s` off the time of a unary call. Raises STOPPED if none is left."""
+        if self.paused_s >= self.deadline - self.began:
+            raise too_old()
+        self.deadline -= self.paused_s
+        if self.timeout_s is not None:
+            self.timeout_s -= self.paused_s
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
         """Sends the response of a unary call, or the status. None: a stream has ended well."""
@@ -164,3 +185,24 @@ class Call:
         acts, self._at_end, self.is_over = self._at_end, (), True
         for act in acts:
             act()
+
+
+class Step(Call):
+    """One operation of a call that a service carries out in several. Ending it releases its answer."""
+
+    __slots__ = ("_whole",)
+
+    def __init__(self, whole: Call, caller: Caller, now: float) -> None:
+        super().__init__(caller, now)
+        self._whole = whole
+        self.deadline, self.spans = whole.deadline, whole.spans
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self.is_over or self._whole.is_abandoned
+
+
+def too_old() -> HoldfastError:
+    """The refusal of a request whose caller may have given it up while the node was paused."""
+    message = "the node was paused and cannot tell how old this request is: retry it, at any node"
+    return error(Reason.STOPPED, message, retry_after_ms=1000)

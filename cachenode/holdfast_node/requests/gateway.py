@@ -15,7 +15,8 @@ Invariants:
 - No request waits for a node that is unreachable (reachability.py), even if that node leads. Without a
   majority of its shard, it asks each of the other replicas once, and waits for no election.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
-  this node, wherever it is carried out.
+  this node, wherever it is carried out. The later steps of an admitted call are charged without waiting.
+- No attempt starts after the caller has gone.
 """
 
 from __future__ import annotations
@@ -229,9 +230,8 @@ class Gateway:
             if request.op.kind in QUEUE_KINDS
             else context.tenants.of(asked.namespace)
         )
-        if refusal := admission.refusal(
-            context, tenant, size, rows, int(1000 * (call.deadline - call.began))
-        ):
+        timeout_ms = int(1000 * (call.deadline - call.began))
+        if not call.is_admitted and (refusal := admission.refusal(context, tenant, size, rows, timeout_ms)):
             raise refusal
         return request
 
@@ -245,7 +245,10 @@ class Gateway:
 
     def _enqueue(self, request: Request) -> None:
         work = QueuedRequest(request, self._context.now(), self._attempt_first, self._refuse_later)
-        request.tenant.queue.enter(work, may_go_first=True)
+        if request.call.is_admitted:
+            request.tenant.queue.start_now(work)
+        else:
+            request.tenant.queue.enter(work, may_go_first=True)
 
     def _attempt_first(self, request: Request) -> None:
         """The queue may call this during `submit`, which must not end the request."""
@@ -341,6 +344,8 @@ class Gateway:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
         context, caller = self._context, request.call.caller
         asked = request.asked
+        if request.call.is_abandoned:
+            raise error(Reason.DEADLINE, "the caller has gone")
         self._executor.check(caller, asked.namespace, request.op)
         shard = self._locate(request)
         if context.unreachable:

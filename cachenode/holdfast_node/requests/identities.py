@@ -13,7 +13,7 @@ from holdfast.types import Outcome
 
 from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT, is_below_mark
-from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call, too_old
 
 
 class OwnSession:
@@ -47,8 +47,7 @@ class OwnSession:
 def check_recent(call: Call, now: float) -> None:
     """Refuses a write if the record of an earlier attempt under its idempotency key may have expired."""
     if call.metadata is not None and call.metadata.may_be_old():
-        message = "the node was paused and cannot tell how old this request is: retry it, at any node"
-        raise error(Reason.STOPPED, message, retry_after_ms=1000)
+        raise too_old()
     if now > call.deadline:
         raise error(Reason.DEADLINE, "this attempt has run out of time: retry it")
 

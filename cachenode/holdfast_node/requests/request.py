@@ -236,6 +236,9 @@ class RequestBatch(Batch):
 
     def start(self) -> list[bytes]:
         """Returns the operations to carry out now. Their latest deadline becomes the batch's."""
+        for request in [request for request in self.requests.values() if request.call.is_abandoned]:
+            if not request.is_over:
+                request.late()
         self.is_started = True
         live = [request for request in self.requests.values() if not request.is_over]
         if len(live) < len(self.requests):

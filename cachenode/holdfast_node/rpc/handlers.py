@@ -33,6 +33,13 @@ log = logging.getLogger(__name__)
 OURS = "/holdfast.v1."
 
 
+def _may_write(method: Method) -> bool:
+    """Whether it is unary and may have an effect. A late read does no harm, and its caller may still wait."""
+    if method.is_quick:
+        return method.refusal is not None
+    return not (method.gives_stream or method.path.rpartition("/")[2].startswith(("Get", "List")))
+
+
 class Handlers:
     """The methods of one port."""
 
@@ -72,9 +79,12 @@ class Handlers:
         tracer = self._context.tracer
         if tracer is not None and (call.traceparent[54:55] in SAMPLED_DIGITS or tracer.has_ratio):
             self._trace(tracer, method, call)
-        if call.metadata is not None and method.serve is not None and method.path.startswith(OURS):
+        if (call.metadata or call.paused_s) and method.serve is not None and method.path.startswith(OURS):
             try:
-                data = metadata.applied(call.metadata, self._names[method.path], method, data)
+                if call.metadata:
+                    data = metadata.applied(call.metadata, self._names[method.path], method, data)
+                if call.paused_s and _may_write(method):
+                    call.deduct_pauses()
             except HoldfastError as problem:  # an earlier attempt may have had other metadata
                 is_in_doubt = call.is_repeated and method.refusal
                 self._finish(method, call, problem.under(Outcome.UNKNOWN) if is_in_doubt else problem)

@@ -49,6 +49,11 @@ class Deadlines(Generic[D]):
     def discard(self, item: D) -> None:
         self._items.pop(item, None)
 
+    def expire_now(self) -> None:
+        """Handles the items that are overdue, without waiting for the timer."""
+        if self._ring_at <= self._now():
+            self._ring(self._ring_at)
+
     def take_all(self) -> list[D]:
         """Removes and returns all items. The caller ends them."""
         items = list(self._items)

@@ -51,7 +51,7 @@ class HttpCall(Call):
         super().__init__(exchange.caller, exchange.began, timeout_s)
         self.traceparent = headers.get("traceparent", "")[:64].encode("latin-1")
         self.tracestate = headers.get("tracestate", "").encode("latin-1")
-        self.metadata = exchange.metadata
+        self.metadata, self.paused_s = exchange.metadata, exchange.paused_s
         self._outcome: asyncio.Future[bytes | StatusError | None] = asyncio.get_running_loop().create_future()
         exchange.on_end(self.end)
 

@@ -145,6 +145,7 @@ class _Conversation(Divisible):
         """The next request of a stream, or EOF."""
         if not (prefix := await self._exchange.read(_ENVELOPE.size)):
             return EOF
+        self._call.paused_s = self._exchange.paused_s
         size, encoding = await self._exchange.paced(lambda: self._envelope(prefix))  # gives others a turn
         if len(data := await self._exchange.read(size)) < size:
             raise invalid("", "the request ends in the middle of a message")

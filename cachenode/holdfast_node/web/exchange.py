@@ -60,6 +60,7 @@ class Exchange(Protocol):
         caller: from the header Authorization and the connection.
         began: from when its time counts, in monotonic seconds: the arrival of its head if it names a
             timeout, else that of its body, so that a slow upload does not use up the default.
+        paused_s: how long the request, or the latest part of a stream, has waited through pauses of the node.
         gives_stream: its response is a stream, unless it is refused.
         interrupt: set it for a stream. The port calls it instead of cutting the stream off, when the node
             shuts down or refuses the rest of the request. It must end the response before it returns.
@@ -70,6 +71,7 @@ class Exchange(Protocol):
     caller: Caller
     metadata: Metadata | None
     began: float
+    paused_s: float
     gives_stream: bool
     interrupt: Callable[[HoldfastError], None] | None
 

@@ -153,11 +153,15 @@ class _Key:
         self._key = key
         self._query = _query(exchange.request)
         self._conditions = Conditions(exchange.request.headers)
+        self._is_admitted = False
 
     async def _call(self, kind: type[Message], **fields: Any) -> Any:
         method = self._methods.find(rpc_of(kind).path.encode())
         request = method.request(key=self._key, **fields).SerializeToString()
-        response = await HttpCall(self._exchange).run(self._methods, method, request)
+        call = HttpCall(self._exchange)
+        call.is_admitted = self._is_admitted
+        self._is_admitted = True  # if this call is refused, no other follows
+        response = await call.run(self._methods, method, request)
         return rpc_of(kind).response.FromString(response)
 
     def _failed(self, revision: int, outcome: Outcome = Outcome.REFUSED) -> Response:

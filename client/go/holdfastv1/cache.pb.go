@@ -4434,7 +4434,9 @@ type StreamRequest struct {
 	// Tells the server that you have the outcome of all writes with a lower sequence number, so it may drop their
 	// records.
 	AnsweredBelow uint64 `protobuf:"varint,5,opt,name=answered_below,json=answeredBelow,proto3" json:"answered_below,omitempty"`
-	// The timeout for the operations of this frame in ms, 1..600 000. Default: 5000.
+	// The timeout for the operations of this frame in ms, 1..600 000. Default: 5000. It counts from when the node reads
+	// the frame, and includes a pause of the node before that. Without a session, it starts again for an operation
+	// whenever one that it waits for succeeds.
 	TimeoutMs uint32 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	// A liveness check. The node replies with `pong` immediately, ahead of any pending results. See
 	// Welcome.answers_pings.

@@ -2267,7 +2267,10 @@ class StreamRequest(_message.Message):
     records.
     """
     timeout_ms: _builtins.int
-    """The timeout for the operations of this frame in ms, 1..600 000. Default: 5000."""
+    """The timeout for the operations of this frame in ms, 1..600 000. Default: 5000. It counts from when the node reads
+    the frame, and includes a pause of the node before that. Without a session, it starts again for an operation
+    whenever one that it waits for succeeds.
+    """
     ping: _builtins.bool
     """A liveness check. The node replies with `pong` immediately, ahead of any pending results. See
     Welcome.answers_pings.

@@ -24,6 +24,7 @@ from typing import Final
 if sys.platform != "win32":
     import fcntl
     import resource
+    import termios
 
 NAME: Final[str] = sys.platform
 IS_LINUX: Final = NAME == "linux"
@@ -159,6 +160,14 @@ def unsent_bytes(connection: socket.socket) -> int:
             return int.from_bytes(fcntl.ioctl(connection.fileno(), _SIOCOUTQNSD, bytes(4)), sys.byteorder)
         return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
     except OSError:
+        return 0
+
+
+def unread_bytes(connection: socket.socket) -> int:
+    """The bytes that wait in the kernel's receive buffer. 0 if the socket is closed."""
+    try:
+        return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
+    except (OSError, ValueError):
         return 0
 
 

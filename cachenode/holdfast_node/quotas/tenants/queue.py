@@ -9,8 +9,8 @@ A node that a flood keeps busy makes a request wait at each of its steps. So whi
 traffic, a queue gives way: it has fewer pieces in progress, and leaves gaps between them.
 
 Invariants:
-- Requests start in the order of their arrival. Only a renewal whose caller has nothing else waiting may go
-  first.
+- Requests start in the order of their arrival. Only a renewal whose caller has nothing else waiting, and the
+  later operations of a call that has started, may go first.
 - A request waits at most LIMIT_WAIT_S for a limit, and half of its time in all. Then it is refused with BUSY,
   unless it is a delete or renewal that the rates let pass.
 """
@@ -217,6 +217,10 @@ class Queue:
         self.waiting_cost += work.cost
         if is_first_due and not self._is_running:
             self._run()
+
+    def start_now(self, work: Work) -> None:
+        """Starts and charges a later operation of an admitted call. A refusal would waste the others."""
+        self._start(work, self._now(), is_charged=False)
 
     def _refuse_hurried(self, work: Work) -> None:
         while not work.is_over() and work is not self._waiting[0]:

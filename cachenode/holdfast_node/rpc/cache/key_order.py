@@ -11,6 +11,7 @@ Pure: no clock, network or callbacks.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Collection, Hashable, Iterable
 from enum import Enum, auto
@@ -38,6 +39,15 @@ class Access(Enum):
 _IN_RUNS: Final = (Access.PUT, Access.INCREMENT)
 
 
+class Progress:
+    """When one of some operations has last succeeded, in monotonic seconds."""
+
+    __slots__ = ("at",)
+
+    def __init__(self) -> None:
+        self.at = -math.inf
+
+
 class Turn(Generic[T]):
     """Operations that may run together.
 
@@ -45,20 +55,26 @@ class Turn(Generic[T]):
         run: orders them, if they are writes of one key.
         blockers: how many earlier turns have not ended. followers: the turns that wait for this one.
         waiting: its operations, until it begins. unfinished: how many have not ended.
+        progress: of the turns for which it waits, directly or not, and its own.
     """
 
-    __slots__ = ("access", "blockers", "followers", "keys", "run", "unfinished", "waiting")
+    __slots__ = ("access", "blockers", "followers", "keys", "progress", "run", "unfinished", "waiting")
 
-    def __init__(self, access: Access, keys: Collection[Hashable], earlier: Iterable[Turn[T] | None]) -> None:
+    def __init__(
+        self, access: Access, keys: Collection[Hashable], earlier: Iterable[Turn[T] | None], of_all: Progress
+    ) -> None:
+        """of_all: the progress of all turns. It stands for that of several earlier ones."""
         self.access = access
         self.keys = keys
         self.run: WriteRun[Request, RequestBatch] | None = WriteRun() if access in _IN_RUNS else None
         self.followers: list[Turn[T]] = []
         self.waiting: dict[T, None] = {}
         self.blockers = self.unfinished = 0
+        self.progress = Progress()
         for turn in earlier:
             if turn is not None:
                 turn.followers.append(self)
+                self.progress = of_all if self.blockers else turn.progress
                 self.blockers += 1
 
 
@@ -67,9 +83,10 @@ class KeyOrder(Generic[T]):
 
     Attributes:
         size: the keys of all its turns. A turn whose operations have given up stays until it has begun.
+        progress: of all its turns.
     """
 
-    __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "size")
+    __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "progress", "size")
 
     def __init__(self, ready: deque[T]) -> None:
         """ready: receives the operations whose turn begins after they have waited."""
@@ -79,6 +96,7 @@ class KeyOrder(Generic[T]):
         self._refusals: dict[Hashable, HoldfastError] = {}  # by key
         self._range_refusal: HoldfastError | None = None
         self.size = 0
+        self.progress = Progress()
 
     def add(self, operation: T, access: Access, keys: Collection[Hashable]) -> Turn[T]:
         """Appends an operation. It may start now unless its turn has `blockers`. Call `end` in any case."""
@@ -95,7 +113,7 @@ class KeyOrder(Generic[T]):
         earlier = [self._last.get(key, self._last_range) for key in keys]
         if access is not Access.WRITE and earlier[0] is not None and earlier[0].access is access:
             return earlier[0]
-        turn = Turn(access, keys, earlier)
+        turn = Turn(access, keys, earlier, self.progress)
         self.size += len(keys) or 1
         for key in keys:
             self._last[key] = turn
@@ -105,7 +123,7 @@ class KeyOrder(Generic[T]):
         last = self._last_range
         if last is not None and not self._last and last.access is access is Access.READ_RANGE:
             return last
-        turn = self._last_range = Turn(access, (), [last, *self._last.values()])
+        turn = self._last_range = Turn(access, (), [last, *self._last.values()], self.progress)
         self._last.clear()
         self.size += 1
         return turn

@@ -75,6 +75,7 @@ class ScanWalk(_Walk):
             return
         self._empty = found
         self._earlier.append(found.answers)
+        call.is_admitted = True
         setattr(self._asked.operation.scan, "from", page.next)
         self.start()
 
@@ -140,6 +141,7 @@ class DeleteWalk(_Walk):
             self._finish(self._part.end)
         else:
             self._left = KeyRange(self._part.end, self._left.end)
+            self._call.is_admitted = True
             self._step()
 
     def _finish(self, following: bytes | None) -> None:

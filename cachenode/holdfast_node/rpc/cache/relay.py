@@ -4,7 +4,10 @@ Each operation is treated like a unary call. It waits for its turn (key_order.py
 path (call_gets.py), and everything else the gateway, which finds the leader and retries.
 
 Invariants:
-- Every operation gets one result, by the deadline of its frame.
+- Every operation gets one result, by its deadline. In a session, that is the deadline of its frame. Without
+  one, the timeout starts again whenever an operation for which it waits succeeds. So a sender is slowed
+  down, and only what waits behind something stuck runs out of time.
+- A SESSION read sees the earlier writes of its stream. If its token does not cover them, it is linearizable.
 - Without a session, the order of a key holds over the whole stream. In a session it holds within a frame, and
   no write passes one that the client may send again.
 - A session's operations keep their bytes, so an attempt here and one at the leader are the same write.
@@ -16,6 +19,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
@@ -25,6 +29,8 @@ from typing import Final
 from holdfast._shared import retry
 from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import namespace_span, position
+from holdfast.token import Token
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -37,10 +43,12 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked, Request
+from holdfast_node.requests.write_run import VERDICTS
 from holdfast_node.rpc.cache import frame_operations, ranges, short_answers
 from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
 from holdfast_node.rpc.cache.frame_operations import Parsed
 from holdfast_node.rpc.cache.key_order import Access, KeyOrder, Turn
+from holdfast_node.rpc.cache.own_writes import OwnWrites
 from holdfast_node.rpc.cache.queued_frame import PARSED_BYTES_MAX, Frame
 from holdfast_node.rpc.cache.unary_gets import asking_of
 from holdfast_node.rpc.text import add_text
@@ -129,10 +137,7 @@ class _Operation(Call):
         return RESULT_BYTES + len(self.result) + len(self.passed) if self.result else 0
 
     def late(self) -> None:
-        is_blocked = self.turn is not None and self.turn.blockers
-        cause = "earlier ones of its key" if is_blocked else "the client to read earlier results"
-        message = f"the deadline has passed while the operation waited for {cause}"
-        self.relay.fail(self, error(Reason.DEADLINE, message))
+        self.relay.expire(self)
 
 
 class Relay:
@@ -147,10 +152,12 @@ class Relay:
         self._frames: deque[_RelayedFrame] = deque()  # those with unread operations
         self._may_start: deque[_Operation] = deque()
         self._order = KeyOrder(self._may_start)  # of the frames without a session
+        self._own_writes = OwnWrites()
         self._unsent: dict[_Operation, None] = {}
         self._sending: list[_Operation] = []
         self._is_step_due = False
         self._ready_bytes = 0
+        self._client_read_at = -math.inf  # when it last took a response that held up operations
         self._expected_bytes = 0  # of the reads that have started again
         # The results of one shard and batch come in a row, and share their origin.
         self._last_answers: pb.Answers | None = None
@@ -246,6 +253,31 @@ class Relay:
             operation.parsed = None
         self._relays.waiting.add(operation)
 
+    def expire(self, operation: _Operation) -> None:
+        """Ends a waiting operation at its deadline, unless it has moved up meanwhile."""
+        self._restart_timeout(operation)
+        if operation.deadline > self._context.now():
+            self._relays.waiting.add(operation)
+            return
+        if self._is_backed_up:
+            cause = "the client to read earlier results"
+        elif operation.turn is not None and operation.turn.blockers:
+            cause = "earlier ones of its key"
+        else:
+            cause = "its turn on this node"
+        message = f"the deadline has passed while the operation waited for {cause}"
+        self.fail(operation, error(Reason.DEADLINE, message))
+
+    def _restart_timeout(self, operation: _Operation) -> None:
+        """Counts the timeout from the latest progress of the earlier operations, or of the client's reading."""
+        turn = operation.turn
+        if operation.of.frame.session or turn is None:
+            return
+        moved_at = max(turn.progress.at, self._client_read_at)
+        if moved_at > operation.began:
+            operation.deadline += moved_at - operation.began
+            operation.began = operation.waits_since = moved_at
+
     def _start(self, operation: _Operation) -> None:
         """Its turn has begun."""
         if operation.result:
@@ -253,17 +285,38 @@ class Relay:
         self._leave_queue(operation)
         frame, turn = operation.of.frame, operation.turn
         assert turn is not None, "it has been read"
+        self._restart_timeout(operation)
         if self._context.now() >= operation.deadline:
             raise error(Reason.DEADLINE, "the deadline has passed before the operation was started")
         if frame.session and turn.access not in _READS and (refusal := operation.of.order.refusal_of(turn)):
             raise refusal
         if operation.parsed is None:
             operation.parsed = _parsed(frame_operations.message_of(operation.data), frame)
+        if turn.access in _READS and frame.token:
+            operation.parsed = self._seeing_own_writes(operation.parsed, frame)
         message = operation.parsed.operation
         if turn.access is Access.READ and (asking := self._asking_of(operation.of, message)) is not None:
             self._relays.gets.add(asking, Get(message.key, operation, None))
         else:
             self.submit(operation)
+
+    def _seeing_own_writes(self, parsed: Parsed, frame: Frame) -> Parsed:
+        """Makes a SESSION read linearizable if its token could let it miss a write of this stream."""
+        message, namespace = parsed.operation, frame.namespace
+        read = message.get if parsed.access is Access.READ else message.scan
+        if read.level != types.LEVEL_SESSION:
+            return parsed
+        if parsed.access is Access.READ:
+            units = self._context.routing.hashed_by(namespace)
+            start = position(namespace, message.key if units is None else units.placed(message.key))
+            end = start + b"\0"
+        else:
+            start, end = namespace_span(namespace)
+        token = frame.decoded_token(self._context)
+        if not isinstance(token, Token) or self._own_writes.are_covered_by(token, start, end):
+            return parsed  # the gateway reports a bad token
+        read.level = types.LEVEL_LINEARIZABLE
+        return parsed._replace(is_changed=True)
 
     def _leave_queue(self, operation: _Operation) -> None:
         """From here on its path counts it."""
@@ -340,8 +393,13 @@ class Relay:
         if operation.is_over:  # nothing cancels the walk of a range
             return
         if isinstance(found, HoldfastError):
+            if found.reason in VERDICTS:
+                self._note_progress(operation)
             self.fail(operation, found)
             return
+        if operation.turn is not None and operation.turn.access not in _READS:
+            for answers in (*earlier, found.answers):
+                self._own_writes.add(answers)
         result = found.result
         result.sequence = operation.sequence
         if operation.of.wants_text:
@@ -375,7 +433,17 @@ class Relay:
             if refusal := admission.refusal(self._context, tenant, len(result), 1, 0):
                 self.fail(operation, refusal)
                 return
+        self._note_progress(operation)
         self._finish(operation, origin, result, "")
+
+    def _note_progress(self, operation: _Operation) -> None:
+        if operation.turn is not None:
+            operation.turn.progress.at = operation.of.order.progress.at = self._time_of_progress()
+
+    def _time_of_progress(self) -> float:
+        """The present time. It ends overdue operations first, or progress after a pause would revive them."""
+        self._relays.waiting.expire_now()
+        return self._context.now()
 
     def fail(self, operation: _Operation, problem: HoldfastError) -> None:
         """Ends an operation with an error, unless it has ended."""
@@ -424,6 +492,8 @@ class Relay:
 
     def take(self) -> tuple[bytes, dict[Frame, int]]:
         """The next response, and how many operations of each frame it answers. Call `release` after it."""
+        if self._is_backed_up:
+            self._client_read_at = self._time_of_progress()
         room, sending = limits.RESPONSE_FREE_BYTES, self._sending
         while self.ready and (len(self.ready[0].result) <= room or not sending):
             operation = self.ready.popleft()

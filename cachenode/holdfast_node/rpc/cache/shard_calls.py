@@ -8,7 +8,7 @@ from typing import Final
 
 from holdfast.errors import BusyError, Reason, error
 
-from holdfast_node.requests.call import Call
+from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked
@@ -29,8 +29,7 @@ async def ask_patiently(
     before_retry: raises if the setting is gone, so that waiting cannot help.
     """
     while True:
-        step = Call(call.caller.cleared(asked.namespace, call.clearance), context.now())
-        step.deadline, step.spans = call.deadline, call.spans
+        step = Step(call, call.caller.cleared(asked.namespace, call.clearance), context.now())
         if step.deadline <= step.began:
             raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
         try:

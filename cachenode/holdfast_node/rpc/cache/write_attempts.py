@@ -51,6 +51,7 @@ _answered_below_of = attrgetter("answered_below")
 _began_of = attrgetter("call.waits_since")
 _data_of = attrgetter("data")
 _deadline_of = attrgetter("call.deadline")
+_is_abandoned = attrgetter("call.is_abandoned")
 _may_be_old_of = attrgetter("call.metadata.may_be_old")
 
 
@@ -149,6 +150,8 @@ class _WriteBatch(RequestBatch):
     writes: dict[int, KeyWrite]
 
     def start(self) -> list[bytes]:
+        if any(map(_is_abandoned, self.writes.values())):
+            self.attempt.owner._hand_over_all(self)
         if not self.writes:  # before the start, they are handed over all at once
             return super().start()
         self.is_started = True
@@ -270,6 +273,8 @@ class WriteAttempts:
 
     def _run_here(self, batch: _WriteBatch) -> None:
         units, operations = self._context.routing.hashed_by(batch.namespace), batch.start()
+        if not operations:
+            return
         puts = [put for data in operations if (put := read_put(data, units)) is not None]
         if len(puts) == len(operations):
             self._puts.start(batch, puts)

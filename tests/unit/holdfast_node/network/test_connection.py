@@ -22,7 +22,7 @@ def test_lost_tls_connections_are_freed_over_several_passes() -> None:
         pacer, lost = Pacer(0.0001), []
         port = SimpleNamespace(now=float, is_local=False, pacer=pacer, handshake_pacer=pacer)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        connections = [Connection(port, tls, math.inf, lost.append) for _ in range(1000)]
+        connections = [Connection(port, None, tls, math.inf, lost.append) for _ in range(1000)]
 
         for connection in connections:
             connection.connection_lost(None)
@@ -60,9 +60,10 @@ async def greeted(folder):
     TlsSession(ssl.create_default_context(cafile=files["ca_file"]), hello.extend, "127.0.0.1").receive(
         b"", hello
     )
-    port = SimpleNamespace(now=float, is_local=False, pacer=Pacer(1), handshake_pacer=Pacer(1))
+    pauses = SimpleNamespace(check=float, total_s=0.0)
+    port = SimpleNamespace(now=float, is_local=False, pauses=pauses, pacer=Pacer(1), handshake_pacer=Pacer(1))
     port.handshake_pacer.spend(2)
-    connection, wire = Connection(port, serving, math.inf, print), Wire()
+    connection, wire = Connection(port, None, serving, math.inf, print), Wire()
     connection.connection_made(wire)
     connection.get_buffer(-1)[: len(hello)] = hello
     connection.buffer_updated(len(hello))
