@@ -176,7 +176,8 @@ class Http(Entrance):
         lines = [f"{verb} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
         reader, writer = await asyncio.open_connection(host, int(port))
         try:
-            writer.write("\r\n".join([*lines, "", ""]).encode() + body)
+            writer.write("\r\n".join([*lines, "", ""]).encode())
+            writer.write(body)
             return _parsed_response(await reader.read())
         finally:
             writer.close()

@@ -30,6 +30,8 @@ DELAY_S = (0.00005, 0.0005)
 RETRANSMIT_S = (0.2, 1.6)
 """The first pause, and the longest."""
 KERNEL_BYTES = 1 << 20
+RECEIVE_BUFFER_BYTES = 128 << 10
+"""Of those, what the receiver's kernel can see. The end of the input may wait behind the rest."""
 READ_BYTES = 256 << 10
 HIGH_WATER_BYTES = 64 << 10
 PUBLIC, MANAGEMENT = "127.0.0.", "127.0.1."
@@ -239,7 +241,8 @@ class Connection(_Socket):
         self._failure = 0  # an errno
 
     def fileno(self) -> int:
-        return self.network.descriptor(self, is_hung_up=self._has_ended or bool(self._failure))
+        has_ended = self._has_ended and len(self._input) <= RECEIVE_BUFFER_BYTES
+        return self.network.descriptor(self, is_hung_up=has_ended or bool(self._failure))
 
     def attach(self, protocol) -> asyncio.Transport:
         self.transport = _Transport(self, protocol)
@@ -251,8 +254,8 @@ class Connection(_Socket):
         return bool(self._input or self._has_ended or self._failure)
 
     def waiting_bytes(self) -> int:
-        """What the kernel has received, and the process has not read."""
-        return len(self._input)
+        """The unread input that fits into the receive buffer."""
+        return min(len(self._input), RECEIVE_BUFFER_BYTES)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         if not self._input:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 import holdfast
@@ -240,16 +240,19 @@ async def test_a_write_that_has_timed_out_during_a_freeze_does_not_start(cluster
 
 
 @pytest.mark.parametrize("position", POSITIONS)
-@pytest.mark.parametrize("writes", [1, 60], ids=["alone", "in a backlog"])
+@pytest.mark.parametrize(("writes", "size"), [(1, 1), (50, 4000)], ids=["alone", "in a backlog"])
 @with_four_nodes
-async def test_a_write_that_was_cancelled_during_a_freeze_does_not_start(cluster, position, writes):
-    """In a backlog, the node reads the first requests long before their cancellations."""
+async def test_a_write_that_was_cancelled_during_a_freeze_does_not_start(cluster, position, writes, size):
+    """In a backlog, the node reads the first requests long before their cancellations.
+
+    Those are still in the sender's kernel when the node wakes up, because its receive buffer is full.
+    """
     table = await Table.create(cluster)
     cells = await table.cells(positions=[position])
 
     with frozen(table, position):
         calls = (
-            cell.entrance.put(cell.key(number), "v" * 1000) for cell in cells for number in range(writes)
+            cell.entrance.put(cell.key(number), "v" * size) for cell in cells for number in range(writes)
         )
         await give_up(await sent(calls))
         await asyncio.sleep(0.5)
@@ -271,7 +274,36 @@ async def test_a_call_outlasts_a_freeze_that_is_shorter_than_its_timeout(cluster
 
 
 @with_four_nodes
-async def test_a_write_that_was_cancelled_in_the_queue_of_a_rate_limit_does_not_start(cluster):
+async def test_a_large_upload_whose_sender_has_hung_up_during_a_freeze_is_not_stored(cluster):
+    table = await Table.create(cluster)
+    cells = await table.cells(["HTTP"], [FOLLOWER])
+
+    with frozen(table, FOLLOWER):
+        await give_up(await sent(cell.entrance.put(cell.key(), "v" * 300_000) for cell in cells))
+        await asyncio.sleep(0.5)
+
+    await table.check_nothing_is_stored(cells)
+
+
+@with_four_nodes
+async def test_a_write_whose_body_arrives_after_its_timeout_does_not_start(cluster):
+    table = await Table.create(cluster)
+    cells = await table.cells(["unary", "HTTP"], [FOLLOWER, NO_REPLICA])
+    for position in (FOLLOWER, NO_REPLICA):
+        cluster.links(0, table.nodes[position]).change(bytes_per_s=200_000)
+
+    await check(
+        cells,
+        lambda cell: outcome_of(cell.entrance.put(cell.key(), "v" * 200_000, timeout_s=0.5)),
+        "DEADLINE refused",
+    )
+
+    await table.check_nothing_is_stored(cells)
+
+
+@pytest.mark.parametrize("freezes", [False, True], ids=["running", "frozen"])
+@with_four_nodes
+async def test_a_write_that_was_cancelled_in_the_queue_of_a_rate_limit_does_not_start(cluster, freezes):
     table = await Table.create(cluster, limits={"bytes_per_s": 40_000})
     cells = await table.cells()
     await asyncio.sleep(4)  # an idle namespace begins with an equal share of the limit at each node
@@ -280,7 +312,10 @@ async def test_a_write_that_was_cancelled_in_the_queue_of_a_rate_limit_does_not_
     )
     await asyncio.gather(*debts)
 
-    await give_up(await sent(cell.entrance.put(cell.key()) for cell in cells))
+    tasks = await sent(cell.entrance.put(cell.key()) for cell in cells)
+    with paused(*cluster.nodes.values()) if freezes else nullcontext():
+        await give_up(tasks)
+        await asyncio.sleep(1)
 
     await table.check_nothing_is_stored(cells)
 
@@ -305,13 +340,42 @@ async def test_a_write_that_a_stream_has_read_ahead_does_not_start_after_a_freez
     key = cell.key()
     table.delay_replication(0.1)
 
-    patient = await sent([cell.entrance.ask(get(key))])
-    hurried = await sent([cell.entrance.put(key, timeout_s=1)])
+    tasks = await sent([cell.entrance.ask(get(key)), cell.entrance.put(key, timeout_s=1)])
     with frozen(table, FOLLOWER):
         await asyncio.sleep(1.5)
 
-    assert await asyncio.gather(*patient, *hurried) == [OK, "DEADLINE refused"]
+    assert await asyncio.gather(*tasks) == [OK, "DEADLINE refused"]
     await table.check_nothing_is_stored([cell])
+
+
+@with_four_nodes
+async def test_a_write_that_a_stream_has_read_ahead_does_not_start_before_its_cancellation_is_read(cluster):
+    table = await Table.create(cluster)
+    (cell,) = await table.cells(["bare stream"], [FOLLOWER])
+    table.delay_replication(0.1)
+
+    tasks = await sent([cell.entrance.ask(get(cell.key()), put(cell.key()))])
+    with frozen(table, FOLLOWER):
+        tasks += await sent(cell.entrance.put(cell.key(number), "v" * 4000) for number in range(60))
+        await give_up(tasks)
+        await asyncio.sleep(1)
+
+    await table.check_nothing_is_stored([cell])
+
+
+@with_four_nodes
+async def test_operations_behind_a_stuck_one_time_out_although_their_stream_is_busy(cluster):
+    table = await Table.create(cluster)
+    (cell,) = await table.cells(["bare stream"], [FOLLOWER])
+    transaction = {"txn": {"then": [put("a"), put("b")]}}
+
+    with slow_disks(*cluster.nodes.values(), seconds=2):
+        stuck = await sent(cell.entrance.ask(transaction, timeout_s=0.3) for _ in range(15))
+        for _ in range(5):
+            await cell.entrance.get("other", level=types_pb2.LEVEL_ANY)
+            await asyncio.sleep(0.1)
+
+        assert all(task.done() for task in stuck)
 
 
 # ---- backpressure ----

@@ -23,12 +23,12 @@ from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node import limits
 from holdfast_node.access.gate import NODE
+from holdfast_node.network.backlog import HUNG_UP, Backlog
 from holdfast_node.network.direct_connection import AcceptedDirect
 from holdfast_node.network.grpc_connection import GrpcConnection
 from holdfast_node.network.http1_connection import Http1Connection, refusal_of
 from holdfast_node.network.http2 import PREFACE_START
 from holdfast_node.network.pacer import Pacer
-from holdfast_node.network.pauses import HUNG_UP
 from holdfast_node.network.port import Port
 from holdfast_node.requests.caller import Credentials, proof_of
 from holdfast_node.web.exchange import OFF
@@ -56,8 +56,7 @@ class Connection(asyncio.BufferedProtocol):
         credentials: what the socket and TLS show of the client.
         node_secret: the latest that the client has sent.
         is_full: the socket takes no more output at present.
-        mark: of the input that is being handled; see pauses.py.
-        backlog_bytes: the input that has waited through a pause, and has not been handled yet.
+        backlog: its input that has waited through a pause of the node.
     """
 
     def __init__(
@@ -75,11 +74,8 @@ class Connection(asyncio.BufferedProtocol):
         self.grpc: GrpcConnection | None = None
         self.direct: AcceptedDirect | None = None
         self.http1: Http1Connection | None = None
-        self.mark = 0.0
-        self.backlog_bytes = 0
-        self._after_backlog: list[Callable[[], None]] = []
+        self.backlog = Backlog(accepted, port.pacer)
         self._port = port
-        self._socket = accepted
         self._lost = lost
         self._transport: asyncio.Transport
         self._tls = None if tls is None else TlsSession(tls, self._send)
@@ -106,8 +102,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, _: int) -> memoryview:
         self._port.pauses.check()
-        if not (self.backlog_bytes or self._waiting):
-            self.mark = self._port.pauses.total_s
+        if not self._waiting:
+            self.backlog.mark_next_input(self._port.pauses.total_s)
         return _BUFFER if self.direct else _FOR_GRPC if self._pacer.has_time else _FOR_WAITING
 
     def buffer_updated(self, size: int) -> None:
@@ -144,33 +140,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def mark_waiting_input(self, mark: float) -> None:
         """Called after a pause of the node. Everything that has arrived by now gets this mark."""
-        is_marked = self.backlog_bytes or self._waiting
-        self.backlog_bytes = len(self._waiting) + operating_system.unread_bytes(self._socket)
-        if self.backlog_bytes and not self._is_closed and operating_system.is_closed_by_peer(self._socket):
-            self.mark = HUNG_UP
-        elif self.backlog_bytes and not is_marked:
-            self.mark = mark
-
-    def after_backlog(self, work: Callable[[], None]) -> None:
-        """Runs `work` once the backlog has been read. The rest of it may cancel a call that it has begun."""
-        if self.backlog_bytes:
-            self._after_backlog.append(work)
-        else:
-            self._port.pacer.defer(work)
-
-    def has_unread_input(self) -> bool:
-        """Whether data or the end of the input waits to be read."""
-        if self._waiting or operating_system.unread_bytes(self._socket):
-            return True
-        return not self._transport.is_closing() and operating_system.is_closed_by_peer(self._socket)
+        if not (self._is_closed or self._has_eof):
+            self.backlog.begin(mark, len(self._waiting))
 
     def _receive(self, data: Any) -> None:
-        self.backlog_bytes = max(0, self.backlog_bytes - len(data))
+        self.backlog.consume(len(data))
         self._dispatch(data)
-        if self._after_backlog and not self.backlog_bytes:
-            for work in self._after_backlog:
-                self._port.pacer.defer(work)
-            self._after_backlog = []
+        self.backlog.end_if_read()
 
     def _dispatch(self, data: Any) -> None:
         if self._tls is not None:
@@ -226,6 +202,9 @@ class Connection(asyncio.BufferedProtocol):
         """Returns whether the connection stays open for responses."""
         self._has_eof = True
         if self.http1 is not None:
+            if self.backlog.is_unread:
+                self.backlog.mark = HUNG_UP
+                self.backlog.end()
             self.http1.on_eof()
         return self.http1 is not None
 
@@ -405,7 +384,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_closed, self.is_full = True, False
         speaker = self.grpc or self.direct or self.http1
         self.grpc = self.direct = self.http1 = self._tls = None  # cycles
-        self._after_backlog = []
+        self.backlog.close()
         if speaker is not None:
             speaker.on_lost()
 

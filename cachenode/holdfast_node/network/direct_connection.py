@@ -76,7 +76,7 @@ class AcceptedDirect(DirectConnection):
     def receive(self, data: bytes | memoryview) -> None:
         """Takes decrypted bytes."""
         self._stalled_checks = 0
-        self._marks.add(len(data), self._socket.mark)
+        self._marks.add(len(data), self._socket.backlog.mark)
         self.data_received(data)  # type: ignore[arg-type]  # it only appends them
         if len(self._buffer) > UNCOUNTED_BYTES and not self._port.received.hold(self, len(self._buffer)):
             self.evict()

@@ -111,7 +111,7 @@ class GrpcCall(Call, Divisible):
         self, owner: Owner, number: int, method: Method, caller: Caller, now: float, timeout_s: float | None
     ) -> None:
         Call.__init__(self, caller, now, timeout_s)
-        self.paused_s = owner.port.pauses.since(owner.socket.mark)
+        self.paused_s = owner.port.pauses.since(owner.socket.backlog.mark)
         self._owner = owner
         self._number = number
         self.method = method
@@ -136,13 +136,18 @@ class GrpcCall(Call, Divisible):
     def gives_stream(self) -> bool:
         return self.method.gives_stream
 
+    @property
+    def is_behind(self) -> bool:
+        self._owner.port.pauses.check()
+        return self._owner.socket.backlog.is_unread
+
     def start(self, data: bytes = b"") -> None:
         """Passes the call to its handler."""
         owner = self._owner
         if self._is_finished:
             return
-        if owner.socket.backlog_bytes:
-            owner.socket.after_backlog(partial(self.start, data))
+        if owner.socket.backlog.is_unread:
+            owner.socket.backlog.hold(partial(self.start, data))
             return
         owner.port.methods.start(self.method, data, self)
         if self.timeout_s is not None and not self.method.is_quick:  # a quick one keeps its deadline itself
@@ -163,7 +168,7 @@ class GrpcCall(Call, Divisible):
             h2.consume(self._number, size)
         elif self.method.takes_stream:
             self._unconsumed += size
-            self._marks.add(size, self._owner.socket.mark)
+            self._marks.add(size, self._owner.socket.backlog.mark)
             self._append(data)
             if self._readable is not None and not self._readable.done():
                 self._readable.set_result(None)
@@ -305,8 +310,7 @@ class GrpcCall(Call, Divisible):
             self._readable = asyncio.get_running_loop().create_future()
             await self._readable
         self._readable = None
-        if self._owner.socket.backlog_bytes:
-            await self._wait_for_backlog()
+        await self._owner.socket.backlog.wait()
         self.paused_s = self._owner.port.pauses.since(self._marks.take(end))
         if self._buffer and self._buffer[0]:  # a few compressed bytes can take a whole pass of the loop
             data = await self._owner.port.pacer.run(partial(self._take, end))
@@ -315,11 +319,6 @@ class GrpcCall(Call, Divisible):
         self._hold(len(self._buffer or b""))
         self._owner.port.received.renew(self)
         return data
-
-    async def _wait_for_backlog(self) -> None:
-        is_read = asyncio.Event()
-        self._owner.socket.after_backlog(is_read.set)
-        await is_read.wait()
 
     def _consume(self) -> None:
         if self._unconsumed:

@@ -218,8 +218,7 @@ class GrpcConnection:
         fields = dict(headers)
         request = request_of(fields[b":method"], fields.get(b":path", b""), headers)
         self.h2.streams[number] = exchange = Http2Exchange(self, number, request)
-        # Never at once: one read can bring thousands, each far dearer than a gRPC call.
-        self.socket.after_backlog(exchange.open)
+        self.port.pacer.defer(exchange.open)  # one read can bring thousands, each far dearer than a gRPC call
         if is_last:
             exchange.on_data(b"", True)
 

@@ -13,6 +13,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast_raft.platform import operating_system
 
 from holdfast_node import limits
+from holdfast_node.network.backlog import HUNG_UP
 from holdfast_node.network.http_exchange import HttpExchange, request_of
 from holdfast_node.network.pacer import STEP_ITEMS
 from holdfast_node.network.port import Port, Socket
@@ -100,7 +101,7 @@ class Http1Connection:
         """Takes decrypted bytes."""
         if self._reads:
             if not self.framing.unread:
-                self.mark = self.socket.mark
+                self.mark = self.socket.backlog.mark
             self.framing.unread += data
             self._allow_half_close()
             self._read()
@@ -114,14 +115,14 @@ class Http1Connection:
     def _end_half_close(self) -> None:
         """On a busy node, the end of the input may have arrived in time without having been read."""
         self._half_close_timer = None
-        self._may_half_close = not self._is_lost and self.socket.has_unread_input()
+        self._may_half_close = not self._is_lost and self.socket.backlog.has_input()
 
     def on_eof(self) -> None:
         """The client sends no more. After a half-close it still gets its responses, except streams."""
         is_first, self._has_eof = not self._has_eof, True
         exchange = self._exchange
-        is_unanswered = exchange is not None and not (exchange.has_head or exchange.takes_stream)
-        if is_first and is_unanswered and not self._may_half_close:
+        has_hung_up = is_first and (self.socket.backlog.mark == HUNG_UP or not self._may_half_close)
+        if has_hung_up and exchange is not None and exchange.awaits_response:
             self.socket.abort()
             self._end_exchange()  # now, so that it makes no further attempt
         else:

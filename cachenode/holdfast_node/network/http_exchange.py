@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Iterable
 from email.utils import formatdate
 from typing import Final, TypeVar
@@ -18,6 +19,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node import limits
+from holdfast_node.network.backlog import HUNG_UP
 from holdfast_node.network.grpc_call import UNCOUNTED_BYTES, WRITE_AHEAD_BYTES, Owner
 from holdfast_node.network.http2 import CANCEL, NO_ERROR
 from holdfast_node.network.pauses import Marks
@@ -73,9 +75,10 @@ class HttpExchange:
         self.takes_stream, self.gives_stream = port.site.streams(request)
         self.held_bytes = self.stalled_checks = 0
         self.is_complete = self.is_finished = self.has_head = False
-        self._port, self._site = port, port.site
+        self._port, self._site, self._backlog = port, port.site, socket.backlog
         self._is_shut_out = credentials.holder.is_shut_out
         self._awaits_body = False  # it has passed the checks, and is served when its body is complete
+        self._is_served = False
         self._buffer = bytearray()
         self._marks = Marks()
         self._wanted_bytes = 0  # for which `read` waits
@@ -164,11 +167,29 @@ class HttpExchange:
         """The node has no memory for the request."""
         self.refuse(429, _no_memory())
 
+    @property
+    def awaits_response(self) -> bool:
+        """Whether the node is working on its one request, and has not begun to respond."""
+        return self._is_served and not (self.takes_stream or self.has_head)
+
+    @property
+    def is_behind(self) -> bool:
+        self._port.pauses.check()
+        return self._backlog.is_unread
+
     def _serve(self) -> None:
+        if self.is_finished:
+            return
+        if self._backlog.is_unread:
+            self._backlog.hold(self._serve)
+            return
+        self._is_served = True
         if "connect-timeout-ms" not in self.request.headers:
             self.began = self._port.now()
             if self._buffer and not self.takes_stream:
                 self._count_pauses(len(self._buffer))
+        if self._backlog.mark == HUNG_UP:
+            self.paused_s = math.inf
         if not self.takes_stream:
             self.body, self._buffer = bytes(self._buffer), bytearray()
             self._protect()
@@ -185,6 +206,7 @@ class HttpExchange:
             self._ask_for_more()
             self._readable.clear()
             await self._readable.wait()
+        await self._backlog.wait()
         data, self._wanted_bytes = bytes(self._buffer[:size_bytes]), 0
         del self._buffer[:size_bytes]
         if data:
@@ -309,7 +331,7 @@ class Http2Exchange(HttpExchange):
         super().__init__(owner.port, request, owner.socket)
 
     def _input_mark(self) -> float:
-        return self._owner.socket.mark
+        return self._owner.socket.backlog.mark
 
     def open(self) -> None:
         super().open()

@@ -20,8 +20,6 @@ PAUSE_S_MIN: Final = 0.25
 """A shorter gap between two readings of the clock is no pause."""
 BACKLOG_S: Final = 3.0
 """Connections that the network has held back during a long pause are accepted within this time."""
-HUNG_UP: Final = -math.inf
-"""The mark of input whose sender has hung up during a pause. No timeout is long enough for it."""
 
 
 class Pauses:

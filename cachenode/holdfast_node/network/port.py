@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from holdfast_node import limits
+from holdfast_node.network.backlog import Backlog
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer
@@ -23,14 +24,11 @@ class Socket(Protocol):
     credentials: Credentials
     node_secret: str | None
     is_full: bool
-    mark: float
-    backlog_bytes: int
+    backlog: Backlog
 
     def write(self, data: bytes, /) -> None: ...
     def unwritten_bytes(self) -> int: ...
     def may_have_old_requests(self) -> bool: ...
-    def after_backlog(self, work: Callable[[], None]) -> None: ...
-    def has_unread_input(self) -> bool: ...
     def close(self) -> None: ...
     def abort(self) -> None: ...
 

@@ -8,6 +8,7 @@ Invariant: only operations of the same caller share a batch.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from holdfast._shared.network.channels import Channels
@@ -28,6 +29,8 @@ from holdfast_node.requests.stages import ANSWER, START
 
 TURN_RESPONSES: Final = 8
 """Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
+BEHIND_S: Final = 0.01
+"""After a pause of the node, writes wait in such steps until their connections have been read."""
 
 
 class Batches:
@@ -96,13 +99,20 @@ class Batches:
         for batch in batches:
             batch.is_open = False
         for batch in batches:
-            if batch.session == self._session.id:
-                batch.answered_below = self._session.answered_below
-            if batch.address != LOCAL:
-                self._context.traffic.forwarded += sum([request.rows for request in batch.requests.values()])
-                self.links.send(batch)
-            elif operations := batch.start():
-                self._run(batch, operations)
+            self._send(batch)
+
+    def _send(self, batch: RequestBatch) -> None:
+        context = self._context
+        if batch.is_behind():
+            context.call_at(context.now() + BEHIND_S, partial(self._send, batch))
+            return
+        if batch.session == self._session.id:
+            batch.answered_below = self._session.answered_below
+        if batch.address != LOCAL:
+            context.traffic.forwarded += sum([request.rows for request in batch.requests.values()])
+            self.links.send(batch)
+        elif operations := batch.start(context.now()):
+            self._run(batch, operations)
 
     def _run(self, batch: RequestBatch, operations: list[bytes]) -> None:
         requests = batch.requests.values()

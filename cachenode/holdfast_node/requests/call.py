@@ -154,8 +154,17 @@ class Call:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether nobody waits for its answer any more. No further attempt may then start."""
+        """Whether nobody waits for its answer any more."""
         return self.is_over
+
+    def is_given_up(self, now: float) -> bool:
+        """Whether its caller has gone or its time is over. No attempt of a write may then start."""
+        return self.is_abandoned or now >= self.deadline
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether its connection has unread input from a pause of the node, which may cancel the call."""
+        return False
 
     def deduct_pauses(self) -> None:
         """Takes `paused_s` off the time of a unary call. Raises STOPPED if none is left."""
@@ -200,6 +209,10 @@ class Step(Call):
     @property
     def is_abandoned(self) -> bool:
         return self.is_over or self._whole.is_abandoned
+
+    @property
+    def is_behind(self) -> bool:
+        return self._whole.is_behind
 
 
 def too_old() -> HoldfastError:

@@ -16,7 +16,7 @@ Invariants:
   majority of its shard, it asks each of the other replicas once, and waits for no election.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out. The later steps of an admitted call are charged without waiting.
-- No attempt starts after the caller has gone.
+- No attempt starts after the caller has gone, and none of a write after its deadline.
 """
 
 from __future__ import annotations

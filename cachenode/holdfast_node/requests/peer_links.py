@@ -152,7 +152,7 @@ class PeerLink(Link):
         if not self._has_frame():
             return b""
         batch = self._waiting.popleft()
-        operations = batch.start()
+        operations = batch.start(self._owner.now())
         if not operations:
             self._close_if_unused()
             return b""

@@ -234,10 +234,10 @@ class RequestBatch(Batch):
         """Whether a further request can join it."""
         return self.is_open and len(self.requests) < BATCH_OPERATIONS_MAX and self.size_bytes < BATCH_BYTES
 
-    def start(self) -> list[bytes]:
+    def start(self, now: float) -> list[bytes]:
         """Returns the operations to carry out now. Their latest deadline becomes the batch's."""
-        for request in [request for request in self.requests.values() if request.call.is_abandoned]:
-            if not request.is_over:
+        for request in list(self.requests.values()):
+            if request.is_write and not request.is_over and request.call.is_given_up(now):
                 request.late()
         self.is_started = True
         live = [request for request in self.requests.values() if not request.is_over]
@@ -245,6 +245,13 @@ class RequestBatch(Batch):
             self.requests = {request.op.sequence: request for request in live}
         self.deadline = max([request.call.deadline for request in live], default=0.0)
         return [request.data for request in live]
+
+    def is_behind(self) -> bool:
+        """Whether the cancellation of one of its writes may be waiting in a socket."""
+        return any(
+            request.is_write and not request.is_over and request.call.is_behind
+            for request in self.requests.values()
+        )
 
     def awaits(self, sequence: int) -> bool:
         """Whether it has this operation, and no result for it."""

@@ -41,7 +41,7 @@ _STATUSES: Final = {
 class HttpCall(Call):
     """It ends with its exchange."""
 
-    __slots__ = ("_outcome",)
+    __slots__ = ("_exchange", "_outcome")
 
     def __init__(self, exchange: Exchange) -> None:
         """Raises INVALID."""
@@ -53,7 +53,12 @@ class HttpCall(Call):
         self.tracestate = headers.get("tracestate", "").encode("latin-1")
         self.metadata, self.paused_s = exchange.metadata, exchange.paused_s
         self._outcome: asyncio.Future[bytes | StatusError | None] = asyncio.get_running_loop().create_future()
+        self._exchange = exchange
         exchange.on_end(self.end)
+
+    @property
+    def is_behind(self) -> bool:
+        return self._exchange.is_behind
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
         if not self._outcome.done():

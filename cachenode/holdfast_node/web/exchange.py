@@ -75,6 +75,10 @@ class Exchange(Protocol):
     gives_stream: bool
     interrupt: Callable[[HoldfastError], None] | None
 
+    @property
+    def is_behind(self) -> bool:
+        """See `Call.is_behind`."""
+
     async def read(self, size_bytes: int) -> bytes:
         """Exactly this much of a request that is a stream; less only at its end. Check the size first."""
 

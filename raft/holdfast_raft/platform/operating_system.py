@@ -173,7 +173,7 @@ def unread_bytes(connection: socket.socket) -> int:
 
 def is_closed_by_peer(connection: socket.socket) -> bool:
     """Whether the peer has closed a connection that is not being read. Only Linux tells."""
-    if not IS_LINUX:
+    if not IS_LINUX or connection.fileno() < 0:
         return False
     poll = select.poll()
     poll.register(connection.fileno(), select.POLLRDHUP)

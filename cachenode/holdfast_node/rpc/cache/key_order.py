@@ -40,12 +40,36 @@ _IN_RUNS: Final = (Access.PUT, Access.INCREMENT)
 
 
 class Progress:
-    """When one of some operations has last succeeded, in monotonic seconds."""
+    """When an operation has last succeeded, among turns that are linked by waiting for each other."""
 
-    __slots__ = ("at",)
+    __slots__ = ("_at", "_merged_into")
 
     def __init__(self) -> None:
-        self.at = -math.inf
+        self._at = -math.inf
+        self._merged_into: Progress | None = None
+
+    def _root(self) -> Progress:
+        root = self
+        while root._merged_into is not None:
+            root = root._merged_into
+        if root is not self:
+            self._merged_into = root
+        return root
+
+    def latest(self) -> float:
+        """In monotonic seconds."""
+        return self._root()._at
+
+    def record(self, now: float) -> None:
+        self._root()._at = now
+
+    def merge(self, other: Progress) -> Progress:
+        """Makes the two one, and returns that."""
+        root, other_root = self._root(), other._root()
+        if other_root is not root:
+            other_root._merged_into = root
+            root._at = max(root._at, other_root._at)
+        return root
 
 
 class Turn(Generic[T]):
@@ -55,15 +79,12 @@ class Turn(Generic[T]):
         run: orders them, if they are writes of one key.
         blockers: how many earlier turns have not ended. followers: the turns that wait for this one.
         waiting: its operations, until it begins. unfinished: how many have not ended.
-        progress: of the turns for which it waits, directly or not, and its own.
+        progress: shared with the turns for which it waits.
     """
 
     __slots__ = ("access", "blockers", "followers", "keys", "progress", "run", "unfinished", "waiting")
 
-    def __init__(
-        self, access: Access, keys: Collection[Hashable], earlier: Iterable[Turn[T] | None], of_all: Progress
-    ) -> None:
-        """of_all: the progress of all turns. It stands for that of several earlier ones."""
+    def __init__(self, access: Access, keys: Collection[Hashable], earlier: Iterable[Turn[T] | None]) -> None:
         self.access = access
         self.keys = keys
         self.run: WriteRun[Request, RequestBatch] | None = WriteRun() if access in _IN_RUNS else None
@@ -74,7 +95,7 @@ class Turn(Generic[T]):
         for turn in earlier:
             if turn is not None:
                 turn.followers.append(self)
-                self.progress = of_all if self.blockers else turn.progress
+                self.progress = turn.progress.merge(self.progress)
                 self.blockers += 1
 
 
@@ -83,10 +104,9 @@ class KeyOrder(Generic[T]):
 
     Attributes:
         size: the keys of all its turns. A turn whose operations have given up stays until it has begun.
-        progress: of all its turns.
     """
 
-    __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "progress", "size")
+    __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "size")
 
     def __init__(self, ready: deque[T]) -> None:
         """ready: receives the operations whose turn begins after they have waited."""
@@ -96,7 +116,6 @@ class KeyOrder(Generic[T]):
         self._refusals: dict[Hashable, HoldfastError] = {}  # by key
         self._range_refusal: HoldfastError | None = None
         self.size = 0
-        self.progress = Progress()
 
     def add(self, operation: T, access: Access, keys: Collection[Hashable]) -> Turn[T]:
         """Appends an operation. It may start now unless its turn has `blockers`. Call `end` in any case."""
@@ -113,7 +132,7 @@ class KeyOrder(Generic[T]):
         earlier = [self._last.get(key, self._last_range) for key in keys]
         if access is not Access.WRITE and earlier[0] is not None and earlier[0].access is access:
             return earlier[0]
-        turn = Turn(access, keys, earlier, self.progress)
+        turn = Turn(access, keys, earlier)
         self.size += len(keys) or 1
         for key in keys:
             self._last[key] = turn
@@ -123,7 +142,7 @@ class KeyOrder(Generic[T]):
         last = self._last_range
         if last is not None and not self._last and last.access is access is Access.READ_RANGE:
             return last
-        turn = self._last_range = Turn(access, (), [last, *self._last.values()], self.progress)
+        turn = self._last_range = Turn(access, (), [last, *self._last.values()])
         self._last.clear()
         self.size += 1
         return turn

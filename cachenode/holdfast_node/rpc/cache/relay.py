@@ -136,6 +136,14 @@ class _Operation(Call):
         """The memory of its result; 0: it has none."""
         return RESULT_BYTES + len(self.result) + len(self.passed) if self.result else 0
 
+    @property
+    def is_abandoned(self) -> bool:
+        return self.is_over or self.relay.call.is_abandoned
+
+    @property
+    def is_behind(self) -> bool:
+        return self.relay.call.is_behind
+
     def late(self) -> None:
         self.relay.expire(self)
 
@@ -143,8 +151,9 @@ class _Operation(Call):
 class Relay:
     """The forwarded frames of one stream. ready: the operations whose results can be sent."""
 
-    def __init__(self, relays: Relays, wake: Callable[[], None]) -> None:
-        """wake: called when results are ready."""
+    def __init__(self, relays: Relays, call: Call, wake: Callable[[], None]) -> None:
+        """call: of the stream. wake: called when results are ready."""
+        self.call = call
         self.ready: deque[_Operation] = deque()
         self._relays = relays
         self._context = relays.context
@@ -269,11 +278,11 @@ class Relay:
         self.fail(operation, error(Reason.DEADLINE, message))
 
     def _restart_timeout(self, operation: _Operation) -> None:
-        """Counts the timeout from the latest progress of the earlier operations, or of the client's reading."""
+        """Counts the timeout from the latest progress of earlier operations, or of the client's reading."""
         turn = operation.turn
         if operation.of.frame.session or turn is None:
             return
-        moved_at = max(turn.progress.at, self._client_read_at)
+        moved_at = max(turn.progress.latest(), self._client_read_at)
         if moved_at > operation.began:
             operation.deadline += moved_at - operation.began
             operation.began = operation.waits_since = moved_at
@@ -438,7 +447,7 @@ class Relay:
 
     def _note_progress(self, operation: _Operation) -> None:
         if operation.turn is not None:
-            operation.turn.progress.at = operation.of.order.progress.at = self._time_of_progress()
+            operation.turn.progress.record(self._time_of_progress())
 
     def _time_of_progress(self) -> float:
         """The present time. It ends overdue operations first, or progress after a pause would revive them."""

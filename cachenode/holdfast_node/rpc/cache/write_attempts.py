@@ -149,11 +149,11 @@ class _WriteBatch(RequestBatch):
     attempt: _Attempt
     writes: dict[int, KeyWrite]
 
-    def start(self) -> list[bytes]:
-        if any(map(_is_abandoned, self.writes.values())):
+    def start(self, now: float) -> list[bytes]:
+        if now >= self.attempt.deadline or any(map(_is_abandoned, self.writes.values())):
             self.attempt.owner._hand_over_all(self)
         if not self.writes:  # before the start, they are handed over all at once
-            return super().start()
+            return super().start(now)
         self.is_started = True
         self.deadline = max(map(_deadline_of, self.writes.values()))
         return list(map(_data_of, self.writes.values()))
@@ -272,7 +272,7 @@ class WriteAttempts:
             self._gateway.batches.links.send(batch)
 
     def _run_here(self, batch: _WriteBatch) -> None:
-        units, operations = self._context.routing.hashed_by(batch.namespace), batch.start()
+        units, operations = self._context.routing.hashed_by(batch.namespace), batch.start(self._context.now())
         if not operations:
             return
         puts = [put for data in operations if (put := read_put(data, units)) is not None]

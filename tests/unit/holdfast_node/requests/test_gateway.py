@@ -67,7 +67,7 @@ class Peers:
         return node
 
     def send(self, batch: RequestBatch) -> None:
-        operations = batch.start()
+        operations = batch.start(0.0)
         self.asked.append(batch.address)
         self.frames.append((batch, len(operations)))
         self.sent += [(batch.session, data) for data in operations]

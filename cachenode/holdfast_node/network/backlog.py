@@ -1,0 +1,128 @@
+"""The input of one connection that has waited through a pause of the node.
+
+A backlog may end with the cancellation of a request at its start. So the connection's requests do not start
+until it has been read. If it has filled the receive buffer, more of it waits in the sender's kernel, and it
+lasts until the socket falls silent.
+
+Input carries a *mark*: see pauses.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+from collections.abc import Callable
+from typing import Final
+
+from holdfast_raft.platform import operating_system
+
+from holdfast_node import limits
+from holdfast_node.network.pacer import Pacer
+
+HUNG_UP: Final = -math.inf
+"""The mark of input whose sender has hung up during a pause. No timeout is long enough for it."""
+FULL_BYTES: Final = 32 * limits.KIB
+"""This much unread input may have filled the receive buffer, which also counts the overhead of packets."""
+SILENCE_S: Final = 0.05
+CHECKS_MAX: Final = 10
+"""A sender that never falls silent holds up its requests for only this many intervals of SILENCE_S."""
+
+
+class Backlog:
+    """Tracks which input is old, and holds work back until that has been read.
+
+    Attributes:
+        mark: of the input that is being handled.
+        is_unread: some of the backlog may not have been read yet.
+    """
+
+    __slots__ = (
+        "_checks", "_has_read", "_held", "_left_bytes", "_pacer", "_socket", "_timer", "_waits_for_silence",
+        "is_unread", "mark",
+    )  # fmt: skip
+
+    def __init__(self, accepted: socket.socket, pacer: Pacer) -> None:
+        self.mark = 0.0
+        self.is_unread = self._has_read = self._waits_for_silence = False
+        self._socket = accepted
+        self._pacer = pacer
+        self._left_bytes = self._checks = 0
+        self._held: list[Callable[[], None]] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def begin(self, mark: float, buffered_bytes: int) -> None:
+        """Marks the input that is waiting after a pause. buffered_bytes: read, but not handled yet."""
+        is_marked = self.is_unread or self._left_bytes or buffered_bytes
+        self._left_bytes = buffered_bytes + operating_system.unread_bytes(self._socket)
+        has_hung_up = operating_system.is_closed_by_peer(self._socket)
+        if has_hung_up:
+            self.mark = HUNG_UP
+        elif not self._left_bytes:
+            return
+        elif not is_marked:
+            self.mark = mark
+        self.is_unread, self._checks = True, 0
+        self._waits_for_silence |= has_hung_up or self._left_bytes >= FULL_BYTES
+        self._check_later()
+
+    def mark_next_input(self, mark: float) -> None:
+        """Gives the next input this mark, unless it belongs to the backlog."""
+        if not (self.is_unread or self._left_bytes):
+            self.mark = mark
+
+    def consume(self, size_bytes: int) -> None:
+        """Records input that is about to be handled. Call `end_if_read` afterwards."""
+        if self._left_bytes:
+            self._left_bytes = max(0, self._left_bytes - size_bytes)
+        self._has_read = True
+
+    def end_if_read(self) -> None:
+        """Ends a backlog that was completely in the receive buffer, once it has been handled."""
+        if self.is_unread and not (self._left_bytes or self._waits_for_silence):
+            self.end()
+
+    def has_input(self) -> bool:
+        """Whether data or the end of the input waits in the socket."""
+        has_data = operating_system.unread_bytes(self._socket) > 0
+        return has_data or operating_system.is_closed_by_peer(self._socket)
+
+    def hold(self, work: Callable[[], None]) -> None:
+        """Runs `work` once the backlog has been read. Call it while `is_unread` is true."""
+        self._held.append(work)
+
+    async def wait(self) -> None:
+        """Waits until the backlog has been read."""
+        if self.is_unread:
+            is_read = asyncio.Event()
+            self.hold(is_read.set)
+            await is_read.wait()
+
+    def _check_later(self) -> None:
+        self._stop_timer()
+        self._has_read = False
+        self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._check)
+
+    def _check(self) -> None:
+        self._checks += 1
+        if self._checks < CHECKS_MAX and (self._has_read or self._left_bytes or self.has_input()):
+            self._check_later()
+        else:
+            self.end()
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def end(self) -> None:
+        """Releases the work that was held back."""
+        self.is_unread = self._waits_for_silence = False
+        for work in self._held:
+            self._pacer.defer(work)
+        self.close()
+
+    def close(self) -> None:
+        """Drops the work that was held back."""
+        self._stop_timer()
+        self._held = []
