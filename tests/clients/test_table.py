@@ -12,6 +12,7 @@ import itertools
 import json
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -744,6 +745,26 @@ def test_a_session_read_is_never_older_than_what_its_client_has_learned(installe
             assert await routes.older_reads(three, drivers) == []
 
     asyncio.run(go_through())
+
+
+def test_a_recreated_cluster_is_followed_without_the_writes_in_doubt(installed, start, tmp_path):
+    with running(tmp_path, nodes=1) as cluster:
+        names = commands(installed, chosen(*PACKAGES))
+        clients = {name: start(name, cluster.endpoints).connect() for name in names}
+        for client in clients.values():
+            client("put", key="old", value="1")
+        node = cluster.nodes[1]
+        node.signal(signal.SIGSTOP)
+        writes = [client.send("increment", key="in doubt", by="1") for client in clients.values()]
+        for client in clients.values():  # this takes long enough for the increment to be sent
+            client.send("cancelled_put", key="other", value="1", after_ms=500).exception(60)
+        node.kill()
+        shutil.rmtree(node.config.parent / "data")
+        cluster.start(init=True)
+        assert [write.exception(60).outcome for write in writes] == ["UNKNOWN"] * len(clients)
+        for name, client in clients.items():
+            assert client("get_many", keys=["old", "in doubt"]) == [None, None], name
+            assert client("stub_get", key="old") is None, name
 
 
 def test_faults_fail_no_call_and_lose_no_change(installed, tmp_path):
