@@ -238,9 +238,11 @@ def _initial_nodes(
     cluster: ProjectedCluster, takers: Sequence[Node], count: int, shards: int, *, is_even: bool
 ) -> list[tuple[int, ...]] | None:
     """Returns the nodes of each new shard, the leader first, or None if one would lack a running majority."""
+    if not cluster.hosts.filled((), [node.id for node in takers], count):
+        return None
     held, ties = cluster.held(), cluster.ties
     are_in_service = set(takers) <= set(cluster.participants())
-    rounds = shards // len(takers) if is_even and are_in_service and 1 <= count <= len(takers) else 0
+    rounds = shards // len(takers) if is_even and are_in_service else 0
     even = _one_for_each(cluster, takers, count) * rounds if rounds else []
     placed: list[tuple[int, ...]] = []
     for number in range(shards):

@@ -108,6 +108,14 @@ def test_a_new_namespace_has_a_replica_on_the_host_that_is_down():
     assert shortage_notes(world.state, world.loads, world.now_ms, space, [part]) == []
 
 
+def test_a_new_namespace_is_refused_if_the_third_host_has_no_disk_space():
+    world = on_hosts("abcab", (1, 2, 3))
+    world.nodes[3] = NodeLoad(disk_full=True)
+    refused = new_namespace(world.state, world.loads, world.now_ms, Namespace("new", hashed=True), None)
+
+    assert "Node 3 has a full disk" in refused.message
+
+
 def test_a_shard_keeps_one_replica_until_the_third_host_is_back():
     world = without_host_c((1,))
     assert layout(world) == ["a"]
