@@ -640,7 +640,7 @@ type Node struct {
 	Labels      map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The node's relative share of bytes and leaders. 100 is normal, and with 0 it gets none.
 	Weight uint32 `protobuf:"varint,11,opt,name=weight,proto3" json:"weight,omitempty"`
-	// Until this time (ms since 1970), the node gets no new replicas, and is not replaced if it is down. 0 if it is not
+	// Until this time (ms since 1970), no replicas move to the node, and it is not replaced if it is down. 0 if it is not
 	// cordoned.
 	CordonedUntilMs uint64 `protobuf:"varint,12,opt,name=cordoned_until_ms,json=cordonedUntilMs,proto3" json:"cordoned_until_ms,omitempty"`
 	// True if its replicas are being moved to other nodes.

@@ -213,7 +213,7 @@ class Node(_message.Message):
     weight: _builtins.int
     """The node's relative share of bytes and leaders. 100 is normal, and with 0 it gets none."""
     cordoned_until_ms: _builtins.int
-    """Until this time (ms since 1970), the node gets no new replicas, and is not replaced if it is down. 0 if it is not
+    """Until this time (ms since 1970), no replicas move to the node, and it is not replaced if it is down. 0 if it is not
     cordoned.
     """
     draining: _builtins.bool
