@@ -408,6 +408,21 @@ async def test_a_healthy_node_slows_a_stream_down_instead_of_letting_its_operati
         await check(cells, observe, {""})
 
 
+@pytest.mark.slow
+@with_four_nodes
+async def test_streams_that_give_way_to_another_namespace_are_slowed_down_and_not_refused(cluster):
+    table = await Table.create(cluster)
+    cells = await table.cells(["bare stream"] * 4, [LEADER])
+
+    async def flood(cell: Cell) -> set[str]:
+        frames = ([put(cell.key(f"{frame}-{number}")) for number in range(50)] for frame in range(20))
+        answered = await asyncio.gather(*(cell.entrance.ask(*frame, timeout_s=0.5) for frame in frames))
+        return {result.error.message for results in answered for result in results}
+
+    await cluster.stubs(table.nodes[LEADER]).put("quiet", "1")
+    await check(cells, flood, {""})
+
+
 @with_four_nodes
 async def test_a_slow_link_does_not_make_the_reads_of_a_stream_time_out(cluster):
     table = await Table.create(cluster)

@@ -40,7 +40,7 @@ CALL_COST: Final = 4
 IN_PROGRESS_COST: Final = 8 * PIECE_COST
 GIVING_WAY_COST: Final = 2 * PIECE_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
-"""What a queue that gives way may have in progress, and may start in a second."""
+"""What a queue that gives way may have in progress, and may start in a second. Both include CALL_COST."""
 READ_SHARE: Final = 0.25
 """Of a write's cost, for that rate: a read needs no sync, and no work of the followers."""
 STUCK_FACTOR: Final = 4
@@ -74,10 +74,10 @@ LIGHT_S: Final = 0.5
 class Piece:
     """Operations that have started together. Pass it to `Queue.end` when they are answered."""
 
-    __slots__ = ("cost", "deposit", "reads", "started_at")
+    __slots__ = ("calls", "cost", "deposit", "reads", "started_at")
 
-    def __init__(self, cost: int, reads: int, deposit: float, now: float) -> None:
-        self.cost, self.reads, self.deposit, self.started_at = cost, reads, deposit, now
+    def __init__(self, cost: int, calls: int, reads: int, deposit: float, now: float) -> None:
+        self.cost, self.calls, self.reads, self.deposit, self.started_at = cost, calls, reads, deposit, now
 
 
 class Work(ABC):
@@ -175,7 +175,7 @@ class Queue:
         self._is_shared = False
         self._waiting: deque[Work] = deque()
         self._in_progress: dict[Piece, None] = {}  # the oldest first
-        self._in_progress_cost = 0
+        self._in_progress_cost = self._in_progress_calls = 0
         self._stuck_s = STUCK_S_MIN
         self._timer: asyncio.Handle | None = None
         self._waits_for: Bucket | None = None
@@ -255,6 +255,7 @@ class Queue:
     def _forget(self, piece: Piece) -> None:
         del self._in_progress[piece]
         self._in_progress_cost -= piece.cost
+        self._in_progress_calls -= piece.calls
 
     def _run_after(self, seconds: float) -> None:
         if self._timer is not None:
@@ -312,15 +313,15 @@ class Queue:
         """Whether the next piece must leave room for other namespaces. If so, a timer is set."""
         if not self._is_shared:
             return False
-        cost_max = IN_PROGRESS_COST
+        cost_max, call_cost = IN_PROGRESS_COST, 0
         if self._light.is_beside(self.rates.namespace, now):
-            cost_max = GIVING_WAY_COST
+            cost_max, call_cost = GIVING_WAY_COST, CALL_COST
             if (left_s := self._paced_until - now) > 0:
                 self._run_after(left_s)
                 return True
         else:
             self._paced_until = 0.0
-        while self._in_progress_cost >= cost_max:
+        while self._in_progress_cost + call_cost * self._in_progress_calls >= cost_max:
             oldest = next(iter(self._in_progress))
             if (left_s := oldest.started_at + self._stuck_s - now) > 0:
                 self._run_after(left_s)
@@ -342,9 +343,10 @@ class Queue:
             keys_max, bytes_max = min(keys_max, PIECE_COST), min(bytes_max, PIECE_COST * KEY_COST_BYTES)
         operations, reads, written_bytes, keys = _measure(work.take(keys_max, bytes_max))
         deposit = 0.0 if is_charged else self.rates.charge(max(1, operations), written_bytes, reads, now)
-        piece = Piece(max(1, keys + written_bytes // KEY_COST_BYTES), reads, deposit, now)
+        piece = Piece(max(1, keys + written_bytes // KEY_COST_BYTES), work.calls, reads, deposit, now)
         self._in_progress[piece] = None
         self._in_progress_cost += piece.cost
+        self._in_progress_calls += piece.calls
         cost = piece.cost + CALL_COST * work.calls
         # One piece can be saved up, so small requests that arrive together do not wait for each other.
         saved_s = PIECE_COST / GIVING_WAY_COST_PER_S

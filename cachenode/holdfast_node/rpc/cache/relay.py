@@ -26,7 +26,7 @@ from functools import lru_cache, partial
 from itertools import groupby
 from typing import Final
 
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import namespace_span, position
@@ -60,6 +60,8 @@ log = logging.getLogger(__name__)
 METHOD: Final = "holdfast.v1.Cache/Stream"
 STEP_OPERATIONS, OPERATION_BYTES = 128, 256
 """After this many operations, other work has its turn. A large one counts once for each of so many bytes."""
+SHARED_STEP_OPERATIONS: Final = 16
+"""The same while several namespaces are active. It takes about as long as a piece of a tenant's queue."""
 UNCHECKED_RESULT_BYTES: Final = limits.KIB
 """A larger result of a read needs room, in its stream and in the node."""
 UNSENT_BYTES_MAX: Final = 4 * limits.MIB
@@ -188,15 +190,22 @@ class Relay:
         self._count(frame, len(operations))
         order = KeyOrder(self._may_start) if frame.session else self._order
         self._frames.append(_RelayedFrame(frame, operations, order, wants_text=wants_text))
-        if not self._is_step_due:
+        if self._is_step_due:
+            return
+        if (pacer := self._relays.pacer_of(frame.tenant)).has_time:
+            began = system.monotonic()
             self._step()
+            pacer.spend(system.monotonic() - began)
+        else:
+            self._step_soon()
 
     def _count(self, frame: Frame, operations: int) -> None:
         frame.working += operations
         self._context.hold(frame.tenant, operations, 0)
 
     def _step(self) -> None:
-        self._is_step_due, room = True, STEP_OPERATIONS
+        self._is_step_due = True
+        room = SHARED_STEP_OPERATIONS if self._context.tenants.is_shared else STEP_OPERATIONS
         while room > 0:
             if self._may_start and not self._is_backed_up:
                 operation = self._may_start.popleft()

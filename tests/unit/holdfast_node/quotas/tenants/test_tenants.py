@@ -393,6 +393,19 @@ async def test_little_is_in_progress_also_if_all_answers_are_slow():
 
 
 @simulated
+async def test_single_calls_that_give_way_count_with_the_cost_of_a_call():
+    """As many of them as keys of a frame would keep the node busy for five times as long."""
+    cluster = Cluster()
+    cluster.load(0, per_s=50, name="b")
+    await asyncio.sleep(0.1)
+
+    calls = [cluster.send(0, answer_s=0.015) for _ in range(1000)]
+    await asyncio.sleep(0.05)
+
+    assert 0 < sum(call.in_progress for call in calls) <= GIVING_WAY_COST / (1 + CALL_COST) + 1
+
+
+@simulated
 async def test_a_shard_that_does_not_answer_does_not_stop_its_namespace():
     """What cannot start in half of its time is refused."""
     cluster = Cluster()
