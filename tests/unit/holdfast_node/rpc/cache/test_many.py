@@ -63,7 +63,7 @@ class Others:
         return [data for _, operations in self.frames for data in operations]
 
     def send(self, batch: RequestBatch) -> None:
-        self.frames.append((batch, batch.start()))
+        self.frames.append((batch, batch.start(0.0)))
         requests = list(batch.requests.values())
         asyncio.get_running_loop().call_later(0.001, self._answer, batch, requests)
 
