@@ -124,7 +124,7 @@ def _both(
 
     @wraps(method)
     async def awaited(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await method(self, self._alias.caller(blocks=False), *args, **kwargs)
+        return await method(self, await self._task_caller(), *args, **kwargs)
 
     own, _caller, *others = inspect.signature(method).parameters.values()
     for each in (plain, awaited):
@@ -142,7 +142,24 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         super().__init__(params)
         if isinstance(params.get("TIMEOUT"), float):  # Django drops the fraction
             self.default_timeout = params["TIMEOUT"]
-        self._alias = alias_of(options_of(location, params.get("OPTIONS", {})), str(self.key_prefix))
+        self._options = options_of(location, params.get("OPTIONS", {}))
+        self._first_alias = alias_of(self._options, str(self.key_prefix))
+
+    @property
+    def _alias(self) -> Alias:
+        """A lazy KEY_PREFIX may differ between requests, so it is evaluated for each call."""
+        if type(self.key_prefix) is str:
+            return self._first_alias
+        return alias_of(self._options, str(self.key_prefix))
+
+    async def _alias_for(self, caller: Caller) -> Alias:
+        return await self._making_keys(caller, [], lambda: self._alias)
+
+    async def _task_caller(self) -> Caller:
+        """Each prefix has its own client if the near cache is on."""
+        is_lazy = type(self.key_prefix) is not str
+        alias = await in_django_thread(lambda: self._alias) if is_lazy else self._alias
+        return alias.caller(blocks=False)
 
     @property
     def client(self) -> BlockingClient:
@@ -205,12 +222,12 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._noted(operations, name, finished(operations.get(caller, name, default)))
 
     async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
-        caller = self._alias.caller(blocks=False)
+        caller = await self._task_caller()
         operations, name = await self._locate(caller, key, version)
         return self._noted(operations, name, await operations.get(caller, name, default))
 
     def _noted(self, operations: Operations, name: bytes, value: Any) -> Any:
-        if operations is self._alias.copies:
+        if isinstance(operations, CopyOperations):
             _missed.set(name if value is None else None)
         return value
 
@@ -263,9 +280,9 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
         if nx:
             return await operations.add(caller, name, value, ttl_ms)
-        if name == _missed.get():
+        if name == _missed.get() and isinstance(operations, CopyOperations):
             _missed.set(None)
-            return await self._alias.copies.fill(caller, name, value, ttl_ms)
+            return await operations.fill(caller, name, value, ttl_ms)
         return not await operations.set(caller, {name: value}, ttl_ms)
 
     async def _set_many(
@@ -337,7 +354,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return sum([await operations.delete(caller, names) for operations, names in places.items()])
 
     async def _clear(self, caller: Caller) -> None:
-        values, copies = self._alias.values, self._alias.copies
+        alias = await self._alias_for(caller)
+        values, copies = alias.values, alias.copies
         try:
             await values.delete_range(caller, values.store.prefix)
         finally:
@@ -396,11 +414,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> tuple[bytes, list[tuple[Operations, bytes, Matches]]]:
         """Returns the head of the keys and, for each store that may have matches, a prefix and a test."""
         head = await self._making_keys(caller, [pattern], lambda: self._key_head(pattern, version))
-        glob = _encoded(pattern)
+        alias, glob = await self._alias_for(caller), _encoded(pattern)
         start = globs.start_of(glob)
-        stores = [self._alias.operations_for(start.decode(errors="replace"))]
-        if stores[0] is self._alias.values and SESSION.encode().startswith(start):
-            stores.append(self._alias.sessions)
+        stores = [alias.operations_for(start.decode(errors="replace"))]
+        if stores[0] is alias.values and SESSION.encode().startswith(start):
+            stores.append(alias.sessions)
         searches: list[tuple[Operations, bytes, Matches]] = []
         for operations in stores:
             before = operations.store.prefix + head
@@ -436,7 +454,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         `sleep` is unused: waiters try again after 4 ms at first, and after 0.2 s at most.
         """
         del sleep
-        options = self._alias.options
+        options = self._options
 
         def make_name() -> bytes:
             prefix = prefix_of("django-lock", str(self.key_prefix))

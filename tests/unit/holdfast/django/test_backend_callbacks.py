@@ -126,6 +126,22 @@ def test_other_code_that_makes_keys_also_sees_the_tenant(site, serve, way):
     assert [serve(name, view) for name in ("ann", "bob", "ann")] == [True, True, False]
 
 
+def test_a_lazy_prefix_follows_the_request_wherever_the_backend_was_built(site, serve):
+    prefix = lazystr(Named())
+    built_elsewhere, plain = site.cache(KEY_PREFIX=prefix), site.cache(KEY_PREFIX="ann")
+
+    async def view():
+        built_here = await sync_to_async(site.cache)(KEY_PREFIX=prefix)
+        await sync_to_async(built_here.set_many)({"a": 1, "b": 2})
+        return await built_elsewhere.adelete("a"), await built_elsewhere.akeys("*")
+
+    assert serve("ann", view) == (True, ["b"])
+    serve("bob", built_elsewhere.aclear)
+    assert plain.get_many(["a", "b"]) == {"b": 2}
+    serve("ann", built_elsewhere.aclear)
+    assert plain.get("b") is None
+
+
 def test_async_methods_unpickle_in_the_thread_of_the_request(cache, serve):
     async def view():
         await cache.aset("k", Witness())
