@@ -12,7 +12,15 @@ from holdfast._shared.protocol.arguments import TTL_MS_MAX
 from holdfast._shared.system import elapsed_ms
 from holdfast.django._options import Options
 from holdfast.django._store import Store
-from holdfast.django._values import MISSING, REFRESHED, dumped, dumps, in_django_thread, unpickled
+from holdfast.django._values import (
+    MISSING,
+    REFRESHED,
+    dumped,
+    dumps,
+    in_django_thread,
+    is_django_thread_blocked,
+    unpickled,
+)
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
@@ -86,14 +94,15 @@ async def called(function: Callable[[], Any]) -> Any:
 
 
 async def _result_of(pending: Awaitable[Any]) -> Any:
+    is_django_thread_blocked.set(True)
     return await pending
 
 
 async def has_tenant(caller: Caller) -> bool:
-    """Whether a database connection of the caller's request has chosen a tenant."""
+    """Whether a database connection of the caller's request has chosen a tenant. True if that is unknown."""
     if isinstance(caller, ThreadCaller):
         return django_db.has_tenant()
-    return await in_django_thread(django_db.has_tenant)
+    return is_django_thread_blocked.get() or await in_django_thread(django_db.has_tenant)
 
 
 class _Pickled(NamedTuple):

@@ -14,6 +14,7 @@ import logging
 import pickle
 import zlib
 from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
@@ -23,6 +24,7 @@ from asgiref.sync import sync_to_async
 from holdfast._shared.cached_values import RESERVED
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast.errors import ClientUnusableError, Reason
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.patterns._arguments import SUFFIX_BYTES
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
@@ -42,6 +44,9 @@ _PICKLED: Final = pickle.PROTO[0]
 _COMPRESSED: Final = b"z"
 _SCALARS: Final = (str, bytes, int, float, bool, type(None))
 REFRESHED: Final = b"s"
+
+# True within an async function that a blocking `get_or_set` waits for. It runs on the client's event loop.
+is_django_thread_blocked: ContextVar[bool] = ContextVar("holdfast_django_thread_blocked", default=False)
 
 
 def prefix_of(kind: str, key_prefix: str) -> bytes:
@@ -84,7 +89,14 @@ async def in_django_thread(function: Callable[[], T]) -> T:
     """Calls a function where Django's own async cache methods run their synchronous forms.
 
     That is the thread of the current request, which has its database connections and thread-local state.
+    Raises ClientUnusableError if that thread is waiting for the current task.
     """
+    if is_django_thread_blocked.get():
+        message = (
+            "this call needs the request's thread to make its key, but that thread is waiting in `get_or_set`"
+            " for this async function: use `aget_or_set`, or give `get_or_set` a plain function"
+        )
+        raise ClientUnusableError(Reason.STOPPED, message)
     return await sync_to_async(function, thread_sensitive=True)()
 
 
@@ -93,20 +105,24 @@ def are_scalars(values: Iterable[object]) -> bool:
     return all(type(each) in _SCALARS for each in values)
 
 
+def _pickles_in_place(caller: Caller) -> bool:
+    return isinstance(caller, ThreadCaller) or is_django_thread_blocked.get()
+
+
 async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, bytes | None]:
     """Calls `dumps` for each value, in Django's thread if that may run the application's code."""
 
     def dump() -> dict[bytes, bytes | None]:
         return {key: dumps(value, key) for key, value in values.items()}
 
-    if isinstance(caller, ThreadCaller) or are_scalars(values.values()):
+    if _pickles_in_place(caller) or are_scalars(values.values()):
         return dump()
     return await in_django_thread(dump)
 
 
 async def unpickled(caller: Caller, data: bytes | None, default: Any = MISSING) -> Any:
     """Calls `loads`, in Django's thread if that may run the application's code."""
-    if isinstance(caller, ThreadCaller) or not _may_call_code(data):
+    if _pickles_in_place(caller) or not _may_call_code(data):
         return loads(data, default)
     return await in_django_thread(lambda: loads(data, default))
 
@@ -117,7 +133,7 @@ async def all_unpickled(caller: Caller, stored: Mapping[bytes, bytes | None]) ->
     def load() -> dict[bytes, Any]:
         return {key: loads(data) for key, data in stored.items()}
 
-    if isinstance(caller, ThreadCaller) or not any(map(_may_call_code, stored.values())):
+    if _pickles_in_place(caller) or not any(map(_may_call_code, stored.values())):
         return load()
     return await in_django_thread(load)
 

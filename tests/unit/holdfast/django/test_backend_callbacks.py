@@ -10,7 +10,9 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.core.cache.backends.locmem import LocMemCache
 from django.utils.functional import lazystr
 from holdfast.django import HoldfastCache, _values
+from holdfast.errors import ClientUnusableError
 from holdfast.patterns._transactions import django_db
+from holdfast.testing import FakeBlockingClient
 
 request = threading.local()
 
@@ -218,3 +220,27 @@ def test_async_calls_without_application_code_stay_on_the_event_loop(cache, monk
             return await cache.aget("k"), await cache.aget_or_set("k", pytest.fail), await cache.akeys("*")
 
     assert asyncio.run(view()) == ("v", "v", ["k"])
+
+
+@pytest.mark.parametrize("way", ["method", "lock"])
+def test_an_async_function_of_a_blocking_call_cannot_wait_for_the_blocked_thread(site, serve, way):
+    cache = site.cache(KEY_FUNCTION=key_of_tenant)
+
+    async def load():
+        async with asyncio.timeout(5):
+            return await (cache.aget("inner") if way == "method" else cache.lock("job").__aenter__())
+
+    with pytest.raises(ClientUnusableError, match="use `aget_or_set`"):
+        serve("ann", sync_to_async(lambda: cache.get_or_set("outer", load)))
+
+
+def test_an_async_function_of_a_blocking_call_can_use_the_objects_of_another_cluster(cache, serve):
+    async def load():
+        async with asyncio.timeout(5):
+            return await other.aget_or_set("inner", Witness), await other.aget("inner")
+
+    with FakeBlockingClient() as client:
+        other = HoldfastCache("", {"OPTIONS": {"CLIENT": client, "STALE_FOR": 100, "CACHE_TIMEOUT": 30}})
+        values = serve("ann", sync_to_async(lambda: cache.get_or_set("outer", load)))
+
+    assert [type(each) for each in values] == [Witness, Witness]
