@@ -93,6 +93,18 @@ def content_of(cluster, namespace, timeout_s=30):
         return content(client)
 
 
+def test_a_restore_that_lacks_nodes_is_refused_before_it_closes_a_namespace(cluster):
+    again = f"backup restore {cluster.backup} -n default --as short"
+    command(cluster, "namespace create short --replicas 1")
+    command(cluster, "node set 3 --weight 0")
+    try:
+        for line in (f"{again} --dry-run", again):
+            assert "Node 3 has weight 0" in command(cluster, line, 3)["error"]
+    finally:
+        command(cluster, "node set 3 --weight 1")
+    assert content_of(cluster, "short") == {}
+
+
 def test_a_namespace_with_keys_is_not_overwritten(cluster):
     """It can be restored beside itself. The empty target keeps its limits, and its watch cannot continue."""
     assert "is not empty" in command(cluster, f"backup restore {cluster.backup}", 3)["error"]

@@ -1,7 +1,8 @@
 """Restores a backup: checks it, closes the namespaces, fills new shards, and opens them all in one step.
 
 Invariants:
-- The cluster is not changed before every file was read and every namespace was found empty.
+- The cluster is not changed before every file was read and every namespace was found empty and
+  possible to create.
 - Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
   retried or aborted.
 """
@@ -111,6 +112,7 @@ async def restore(
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
     keys = sum(len(records.places) for name in names for records, _ in work.records(name))
+    await steps.check_creatable(work)
     if not dry_run:
         await steps.run(work, show)
     summary = manifest.summary(folder.key)
@@ -209,6 +211,24 @@ class _Steps:
             if replica.status.keys and is_current and name in names and name not in self._staged:
                 raise not_empty(name)
 
+    async def check_creatable(self, work: _Work) -> None:
+        """Asks for a dry run of each creation, under an unused name because the target may exist."""
+        for saved in work.manifest.catalog.namespaces:
+            if (name := work.names.get(saved.name)) is None:
+                continue
+            request = placement_pb2.CreateNamespaceRequest(
+                namespace=saved, cuts=_cuts(work.manifest, saved.name), dry_run=True
+            )
+            request.namespace.name = f"restore-{self._id}"
+            try:
+                await repeatable(self._admin, Admin.create_namespace, request)
+            except HoldfastError as problem:
+                # The limits on namespaces and shards would count a target that the restore replaces.
+                if problem.field in ("namespace.name", "shards") and name in self._map.namespaces():
+                    continue
+                message = f"namespace {name} cannot be restored, so nothing was changed: {problem.message}"
+                raise error(problem.reason, message) from None
+
     async def run(self, work: _Work, show: Show) -> None:
         manifest, names = work.manifest, work.names
         has_begun, advice = False, UNFINISHED
@@ -257,13 +277,12 @@ class _Steps:
     async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
         """Replaces a namespace with the backup's copy. Its shards have the same ranges, so the keys fit."""
         manifest, name = work.manifest, work.names[saved.name]
-        found = pieces(manifest.images, saved.name)
         namespace = placement_pb2.Namespace()
         namespace.CopyFrom(saved)
         namespace.name = name
         if name != saved.name:  # the other cluster knows nothing of this copy
             namespace.ClearField("mirror")
-        await self.stage(namespace, [keys.start for keys, _ in found[1:]])
+        await self.stage(namespace, _cuts(manifest, saved.name))
         revision = max(
             time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)
         )
@@ -324,6 +343,10 @@ _BEFORE_ANY_CHANGE = (
     Reason.PERMISSION_DENIED,
     Reason.UNAUTHENTICATED,
 )
+
+
+def _cuts(manifest: Manifest, namespace: str) -> list[bytes]:
+    return [keys.start for keys, _ in pieces(manifest.images, namespace)[1:]]
 
 
 def _within(records: pb.Records, keys: KeyRange) -> pb.Records:

@@ -176,7 +176,12 @@ def _initial_takers(cluster: ProjectedCluster, count: int) -> list[Node]:
 
 
 def _shortage(cluster: ProjectedCluster, count: int) -> Refusal:
-    """Explains which nodes keep a new shard from getting `count` replicas with a running majority."""
+    """Explains which nodes keep a new shard from getting `count` replicas with a running majority.
+
+    Clients retry NO_QUORUM, so that is the reason only if the shortage may end without an operator.
+    """
+    staying = [node.id for node in cluster.content.members().values() if node.keeps_replicas]
+    reason = Reason.NO_QUORUM if cluster.hosts.filled((), staying, count) else Reason.CONDITION_FAILED
     reasons = []
     for number, node in sorted(cluster.content.members().items()):
         load = cluster.loads.node(number)
@@ -192,7 +197,7 @@ def _shortage(cluster: ProjectedCluster, count: int) -> Refusal:
             reasons.append(f"Node {number} has a full disk, or one that hangs: repair that")
     need = f"each new shard needs {count_text(count, 'replica')}, and too few nodes can take one now"
     other_ways = "You can also add a node" + ", or ask for fewer replicas" * (count > 1)
-    return Refusal(Reason.NO_QUORUM, ". ".join([need, *reasons[:REASONS_MAX], other_ways]), "replicas")
+    return Refusal(reason, ". ".join([need, *reasons[:REASONS_MAX], other_ways]), "replicas")
 
 
 def new_namespace(

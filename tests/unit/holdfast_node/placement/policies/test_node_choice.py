@@ -165,6 +165,13 @@ def test_a_creation_without_a_running_majority_is_refused():
     assert "Node 2 has sent no report yet" in message
 
 
+@pytest.mark.parametrize("obstacle", OBSTACLES)
+def test_a_shortage_is_final_if_only_an_operator_can_end_it(obstacle):
+    reason = refusal(created(troubled(3, OBSTACLES[obstacle]))).reason
+
+    assert reason is (Reason.NO_QUORUM if obstacle == "has a full disk" else Reason.CONDITION_FAILED)
+
+
 def test_a_draining_node_counts_only_towards_three_replicas():
     world = troubled(5, OBSTACLES["is being drained"])
 
