@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from holdfast._shared.cached_values import jittered
@@ -15,17 +16,19 @@ from holdfast.django._store import Store
 from holdfast.django._values import (
     MISSING,
     REFRESHED,
+    are_scalars,
     dumped,
     dumps,
     in_django_thread,
     is_django_thread_blocked,
+    is_plain_data,
     unpickled,
 )
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
 from holdfast.patterns._loading.filler import Filler
-from holdfast.patterns._loading.loader import Loader, Packer, Prepared
+from holdfast.patterns._loading.loader import Loader, Packer, Prepared, call_in_thread
 from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
 from holdfast.patterns._transactions import django_db
@@ -63,7 +66,12 @@ class Load:
     def loader(self) -> Loader:
         """The function is also its argument, so that a session in it is found."""
         call = self._plain if self._in_thread else self._awaited
-        return Loader(call, "call", self.codec, (self._function,), is_bound_to_caller=self.is_bound_to_caller)
+        loader = Loader(
+            call, "call", self.codec, (self._function,), is_bound_to_caller=self.is_bound_to_caller
+        )
+        if self._in_thread:
+            return loader
+        return loader._replace(copied=lambda: loader._replace(function=self._refreshed))
 
     async def run(self) -> Loaded:
         return self._plain(self._function) if self._in_thread else await self._awaited(self._function)
@@ -75,8 +83,19 @@ class Load:
         return self._loaded(value, dumps(value, self.key))
 
     async def _awaited(self, function: Callable[[], Any]) -> Loaded:
+        """Avoids the request's thread if it can, because that thread may be waiting for this load."""
         value = await called(function)
+        if is_plain_data(value):
+            return await self._pickled_apart(value)
         return self._loaded(value, (await dumped(self._caller, {self.key: value}))[self.key])
+
+    async def _refreshed(self, function: Callable[[], Any]) -> Loaded:
+        """A refresh outlives its request, so it cannot use the request's thread."""
+        return await self._pickled_apart(await called(function))
+
+    async def _pickled_apart(self, value: Any) -> Loaded:
+        dump = partial(dumps, value, self.key)
+        return self._loaded(value, dump() if are_scalars([value]) else await call_in_thread(dump, None))
 
     def _loaded(self, value: Any, data: bytes | None) -> Loaded:
         ttl_ms, stale_ms = self._ttl_ms, self._settings.stale_ms

@@ -10,13 +10,14 @@ Pickling and unpickling run the application's code, so async methods do both in 
 from __future__ import annotations
 
 import hashlib
+import io
 import logging
 import pickle
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
@@ -103,6 +104,21 @@ async def in_django_thread(function: Callable[[], T]) -> T:
 def are_scalars(values: Iterable[object]) -> bool:
     """Whether pickling or formatting these values is certain to run none of the application's code."""
     return all(type(each) in _SCALARS for each in values)
+
+
+class _PlainPickler(pickle.Pickler):
+    def reducer_override(self, _value: object) -> NoReturn:
+        """Pickle calls this for everything but its built-in scalars and containers."""
+        raise pickle.PicklingError
+
+
+def is_plain_data(value: object) -> bool:
+    """Whether the value has only scalars and built-in containers, so that any thread can pickle it."""
+    try:
+        _PlainPickler(io.BytesIO(), protocol=5).dump(value)
+    except (pickle.PicklingError, RecursionError):
+        return False
+    return True
 
 
 def _pickles_in_place(caller: Caller) -> bool:

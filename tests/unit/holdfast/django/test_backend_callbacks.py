@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from decimal import Decimal
 
 import pytest
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
@@ -244,3 +245,44 @@ def test_an_async_function_of_a_blocking_call_can_use_the_objects_of_another_clu
         values = serve("ann", sync_to_async(lambda: cache.get_or_set("outer", load)))
 
     assert [type(each) for each in values] == [Witness, Witness]
+
+
+def test_a_load_of_plain_data_ends_while_the_requests_thread_waits_for_it(cache, serve):
+    has_returned = threading.Event()
+
+    async def view():
+        is_busy, loop, waits = asyncio.Event(), asyncio.get_running_loop(), []
+
+        def wait():
+            loop.call_soon_threadsafe(is_busy.set)
+            return has_returned.wait(5)
+
+        async def load():
+            waits.append(asyncio.create_task(sync_to_async(wait)()))
+            await is_busy.wait()
+            return {"a": [1]}
+
+        value = await cache.aget_or_set("k", load)
+        has_returned.set()
+        return value, await waits[0]
+
+    assert serve("ann", view) == ({"a": [1]}, True)
+
+
+def test_a_refresh_pickles_its_value_after_the_request_has_ended(site):
+    """A synchronous middleware lends its thread to an async view only until the view returns."""
+    cache, versions = site.cache({"STALE_FOR": 100}), iter([1, 2])
+
+    async def view():
+        return await cache.aget_or_set("k", lambda: Decimal(next(versions)), 10)
+
+    async def server():
+        handle = sync_to_async(async_to_sync(view))
+        await handle()
+        await asyncio.to_thread(site.client.advance, 11_000)
+        before = asyncio.all_tasks()
+        assert await handle() == 1
+        await asyncio.gather(*asyncio.all_tasks() - before)
+
+    asyncio.run(server())
+    assert cache.get("k") == 2
