@@ -15,7 +15,7 @@ and ranges of keys, `_session` routes and retries, and `_shared/protocol/wire.py
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -24,6 +24,7 @@ from holdfast._bulk import many, ranges
 from holdfast._bulk.many import reading
 from holdfast._bulk.ranges import Backend, ItemIterator
 from holdfast._process.home_loop import HomeLoop, running_loop
+from holdfast._session.binding import Binding, Fence
 from holdfast._session.call import WRITE
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid, octets, whole
@@ -48,7 +49,7 @@ from holdfast._shared.protocol.arguments import (
     value_bytes,
     watch_points,
 )
-from holdfast.errors import Reason, error
+from holdfast.errors import Reason, RefusedError, error
 from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.shardmap import Shard
 from holdfast.token import BadTokenError, Token
@@ -543,20 +544,21 @@ class Client:
 
         async def items() -> AsyncGenerator[Item, None]:
             left = limit if limit is not None else float("inf")
-            cursor = b""
+            cursor, binding = b"", Binding()
             while left > 0:
-                page = await self.scan_page(
-                    prefix=prefix,
-                    start=start,
-                    end=end,
-                    limit=int(min(SCAN_LIMIT_MAX, left)),
-                    from_=cursor,
-                    keys_only=keys_only,
-                    level=level,
-                    bound_ms=bound_ms,
-                    or_linearizable=or_linearizable,
-                    timeout_s=timeout_s,
-                )
+                with binding.applied():
+                    page = await self.scan_page(
+                        prefix=prefix,
+                        start=start,
+                        end=end,
+                        limit=int(min(SCAN_LIMIT_MAX, left)),
+                        from_=cursor,
+                        keys_only=keys_only,
+                        level=level,
+                        bound_ms=bound_ms,
+                        or_linearizable=or_linearizable,
+                        timeout_s=timeout_s,
+                    )
                 for item in page.items:
                     yield item
                 left -= len(page.items)
@@ -595,7 +597,8 @@ class Client:
             raise invalid("delete.range", 'give prefix, start or end; prefix="" deletes all keys')
         keys = key_range(prefix, start, end)
         delete = ranges.delete_atomically if atomic else ranges.delete_in_pages
-        return await delete(self._backend, self.namespace, keys, self._timeout(timeout_s))
+        with Binding().applied():
+            return await delete(self._backend, self.namespace, keys, self._timeout(timeout_s))
 
     # ---- transactions ----
 
@@ -638,9 +641,17 @@ class Client:
         kind = wire.txn(conditions, yes, no)
         check_txn_size(len(conditions), len(yes) + len(no), len(kind))
         where = (conditions or yes or no)[0].key
-        result, _ = await self._backend.submit(
-            self.namespace, where, b"", kind, WRITE, self._timeout(timeout_s)
-        )
+        fence = next((each for each in conditions if isinstance(each, Fence)), None)
+        binding = Binding(fence.origin) if fence else None
+        try:
+            with binding.applied() if binding else nullcontext():
+                result, _ = await self._backend.submit(
+                    self.namespace, where, b"", kind, WRITE, self._timeout(timeout_s)
+                )
+        except RefusedError:
+            if binding and binding.is_broken and not no:  # the lease is lost, so its fence does not hold
+                return TxnResult(False, 0, ())
+            raise
         steps = tuple(wire.step_result(step) for step in result.txn.results)
         return TxnResult(result.txn.succeeded, result.revision, steps)
 

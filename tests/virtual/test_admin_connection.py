@@ -9,7 +9,7 @@ from unittest.mock import patch
 import holdfast
 import pytest
 from holdfast._admin import survey
-from holdfast._admin.clients import admin_of, pinned, stay
+from holdfast._admin.clients import admin_of, pin_of, pinned, staying
 from holdfast._admin.connection import Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.identity import Pin
@@ -143,13 +143,26 @@ async def test_an_admin_client_needs_no_default_namespace(cluster):
     assert (await admin.create_namespace("shop")).name == "shop"
 
 
+@with_cluster()
+async def test_the_endpoints_of_a_recreated_cluster_are_not_taken_for_two_clusters(cluster):
+    client = await cluster.client()
+    await client.get("k")
+    pin = pin_of(client)
+    await rebuild(cluster)
+    await client.get("k", timeout_s=60)
+
+    async with Connection([node.address for node in cluster.nodes.values()], 30, pin=pin) as admin:
+        await admin.check_endpoints()
+
+    assert pin.endpoints_agree
+
+
 @with_cluster(1)
 async def test_the_client_of_a_command_that_writes_does_not_follow_a_recreated_cluster(cluster):
     client = await cluster.client(timeout_s=5)
-    stay(client)
     await rebuild(cluster)
 
-    with pytest.raises(holdfast.HoldfastError):
+    with staying(client), pytest.raises(holdfast.HoldfastError, match="was replaced"):
         await client.put("k", "v")
 
     assert not await (await cluster.client()).get("k")

@@ -20,6 +20,7 @@ import msgspec
 from holdfast import Compare, HoldfastError, Step
 from holdfast._admin.clients import clock_ms, pin_of, pinned
 from holdfast._admin.jobs import Jobs
+from holdfast._session.binding import Binding
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATES, STATUSES
 from holdfast._shared.jobs.entries import Entry, decoded
 from holdfast._shared.jobs.kinds import KINDS
@@ -129,15 +130,18 @@ class Holder:
 
     async def _claim(self) -> bool:
         path, client = self.job.path, self._client
-        sent_ms = clock_ms(client)
+        sent_ms, binding = clock_ms(client), Binding()
         value = msgspec.json.encode({"name": self._worker})
-        claim = await client.txn(
-            [Compare.revision(DEFINITIONS + path, self.revision), Compare.absent(LEASES + path)],
-            [Step.put(LEASES + path, value, ttl_ms=LEASE_MS), Step.get(STATUSES + path)],
-        )
+        with binding.applied():
+            claim = await client.txn(
+                [Compare.revision(DEFINITIONS + path, self.revision), Compare.absent(LEASES + path)],
+                [Step.put(LEASES + path, value, ttl_ms=LEASE_MS), Step.get(STATUSES + path)],
+            )
         if not claim:
             return False
-        self._lease = Lease(client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms)
+        self._lease = Lease(
+            client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms, origin=binding.origin
+        )
         status = decoded(claim.results[1].value, Status)
         has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # since this worker looked
         if has_ended or not self._lease.is_held:  # the answer may have taken longer than the lease

@@ -15,9 +15,10 @@ from holdfast_cli.commands import (
     namespace_option,
     note,
     noun,
+    run,
     verb,
 )
-from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.client import ask_cluster, open_client
 from holdfast_cli.output import (
     Columns,
     age_text,
@@ -186,8 +187,12 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
             if confirm:
                 await client.changes.confirm(page, discard=True)
 
+    async def connect_and_work() -> None:
+        async with open_client(options, namespace, writes=confirm) as client:
+            await work(client)
+
     with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is its normal end
-        ask_cluster(options, namespace, None, work)
+        run(connect_and_work())
 
 
 @click.argument("name")

@@ -7,7 +7,7 @@ written back after it, so a SESSION read never returns an older state than an ea
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -79,14 +79,20 @@ def parse_freshness(level: str | None, bound_ms: int | None, or_linearizable: bo
 
 @asynccontextmanager
 async def open_client(
-    options: Options, namespace: str, session_file: Path | None = None, *, follows: bool = False
+    options: Options,
+    namespace: str,
+    session_file: Path | None = None,
+    *,
+    writes: bool = True,
+    follows: bool = False,
 ) -> AsyncIterator[Client]:
     """Connects a client. Loads the session from its file before, and saves it after.
 
-    follows: the client may follow a cluster that replaces its own, as a reader does. Otherwise it stays in
-        its cluster, and all endpoints must lead there.
+    writes: all endpoints must lead to the same cluster.
+    follows: the command continues in a cluster that replaces its own, as a watch does. Otherwise all its
+        calls go to one cluster.
     """
-    from holdfast._admin.clients import cluster_of, is_fake, pinned, stay  # it loads the SDK
+    from holdfast._admin.clients import cluster_of, is_fake, pinned, staying  # it loads the SDK
 
     token = read_state(session_file) if session_file is not None else None
     level = Level.LINEARIZABLE if session_file is None else Level.SESSION
@@ -99,11 +105,12 @@ async def open_client(
         name="holdfast cli",
         **options.credentials,
     )
-    async with pinned(connecting, options.pin) as client:
+    # The client of a shell may not have noticed yet that its cluster was replaced since the last command.
+    may_start_elsewhere = options.pin.cluster is None and (options.is_shell or not writes)
+    async with pinned(connecting, options.pin) as client, AsyncExitStack() as stack:
         if not (follows or is_fake(client)):
-            if not options.is_shell:  # its client outlives the command
-                stay(client)
-            if cluster_of(client).is_connected:
+            stack.enter_context(staying(client, from_first_answer=may_start_elsewhere))
+            if writes and cluster_of(client).is_connected:
                 async with open_admin(options) as admin:
                     await admin.check_endpoints()
         try:
@@ -158,7 +165,7 @@ def ask_cluster(
     """Connects a client, runs `ask` with it and returns its answer. writes: see `run`."""
 
     async def work() -> Answer:
-        async with open_client(options, namespace, session_file, follows=not writes) as client:
+        async with open_client(options, namespace, session_file, writes=writes) as client:
             return await ask(client)
 
     return run(work(), writes=writes)

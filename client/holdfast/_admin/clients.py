@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import Any, Final, NamedTuple, cast
 
 from holdfast._admin.identity import Identity, Pin
 from holdfast._admin.methods import Admin, DeduplicatedChange, Method, Request, Response
 from holdfast._bulk.many import put_all
 from holdfast._session import unary
+from holdfast._session.binding import Binding
 from holdfast._session.session import Session
 from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.following import Origin
@@ -82,9 +83,18 @@ async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> A
         yield client
 
 
-def stay(client: Client) -> None:
-    """Keeps the client from following a cluster that replaces its own. Not for a fake."""
-    cast("Session", client._backend).may_follow = False
+@contextmanager
+def staying(client: Client, *, from_first_answer: bool = False) -> Iterator[None]:
+    """Keeps all calls of the client in its present cluster, or in the first that answers one of them."""
+    session = client._backend
+    if not isinstance(session, Session) or session.binding is not None:
+        yield
+        return
+    session.binding = Binding(None if from_first_answer or not session.has_connected else session.origin)
+    try:
+        yield
+    finally:
+        session.binding = None
 
 
 def map_of(client: Client) -> ShardMap:

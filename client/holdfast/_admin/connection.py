@@ -161,23 +161,33 @@ class Connection(Admin):
                 self.routes[own] = endpoint
 
     async def check_endpoints(self) -> None:
-        """Raises InvalidError if an endpoint leads to another cluster than the one that has answered.
+        """Raises InvalidError if two endpoints answer for different clusters.
 
         A silent endpoint is most likely a node that is down, especially if the cluster lists its address.
         """
         own = self.pin.cluster
         if own is None or self.pin.endpoints_agree or len(self._given) < 2:
             return
-        limits_s = (HEDGE_S if each in own.addresses else self.silence_s for each in self._given)
-        found = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
-        for address, other in zip(self._given, found, strict=True):
-            if isinstance(other, Identity) and not own.is_same_cluster(other):
+        found = await self._identify_endpoints(quickly=own.addresses)
+        if found and not any(map(own.is_same_cluster, found.values())):
+            found = await self._identify_endpoints(quickly=())  # its own may be slow, or have been replaced
+        answering_own = [each for each in found.values() if own.is_same_cluster(each)]
+        first = next(iter(answering_own or found.values()), own)
+        for address, other in found.items():
+            if not first.is_same_cluster(other):
                 message = (
                     f"the endpoints lead to two clusters: {address} belongs to {other.origin}, and another"
-                    f" endpoint to {own.origin}. Give only the endpoints of the cluster that you mean"
+                    f" endpoint to {first.origin}. Give only the endpoints of the cluster that you mean"
                 )
                 raise error(Reason.INVALID, message, field="endpoints")
         self.pin.endpoints_agree = True
+
+    async def _identify_endpoints(self, quickly: Collection[str]) -> dict[str, Identity]:
+        """Returns who answers at each endpoint. Those in `quickly` get only a short time."""
+        limits_s = (HEDGE_S if each in quickly else self.silence_s for each in self._given)
+        found = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
+        answers = zip(self._given, found, strict=True)
+        return {address: each for address, each in answers if isinstance(each, Identity)}
 
     async def identify(self, address: str, timeout_s: float) -> Identity | None:
         """Asks who is at an address, in whichever cluster. None if nobody answers. Raises a refusal."""

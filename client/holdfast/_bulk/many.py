@@ -21,6 +21,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Final, TypeVar
 
 from holdfast._bulk.ranges import Backend
+from holdfast._session.binding import Binding
 from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
@@ -140,17 +141,18 @@ async def run_all(
         in_flight_bytes -= size_of(operations[len(outcomes) - 1][1])
 
     try:
-        for key, kind in operations:
-            size = size_of(kind)
-            while len(in_flight) == IN_FLIGHT_MAX or (
-                in_flight and in_flight_bytes + size > IN_FLIGHT_BYTES_MAX
-            ):
+        with Binding().applied():
+            for key, kind in operations:
+                size = size_of(kind)
+                while len(in_flight) == IN_FLIGHT_MAX or (
+                    in_flight and in_flight_bytes + size > IN_FLIGHT_BYTES_MAX
+                ):
+                    await end_first()
+                in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time()))
+                deadlines.append(deadline)
+                in_flight_bytes += size
+            while in_flight:
                 await end_first()
-            in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time()))
-            deadlines.append(deadline)
-            in_flight_bytes += size
-        while in_flight:
-            await end_first()
     finally:
         for call in in_flight:
             if not call.cancel() and not call.cancelled():

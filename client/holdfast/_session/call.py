@@ -9,6 +9,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from holdfast._session.binding import Binding
+from holdfast._shared.following import Origin
 from holdfast._shared.protocol import wire
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError, Reason, error
@@ -52,6 +54,7 @@ class Call(asyncio.Future[Answer]):
     __slots__ = (
         "alone",
         "attempts",
+        "binding",
         "deadline",
         "failures",
         "frame",
@@ -65,6 +68,7 @@ class Call(asyncio.Future[Answer]):
         "namespace",
         "node",
         "not_after",
+        "origin",
         "paced",
         "places",
         "queued_at",
@@ -76,6 +80,8 @@ class Call(asyncio.Future[Answer]):
     )
     places: KeyRange
     """Of a SESSION read that has a route: a range that contains what it reads."""
+    origin: Origin
+    """Of a call with a binding: the cluster of its latest attempt."""
 
     def __init__(
         self,
@@ -103,6 +109,7 @@ class Call(asyncio.Future[Answer]):
         self.started = started
         self.deadline = deadline
         self.table = table  # the session's table of unfinished calls that contains this one
+        self.binding: Binding | None = None
         self.not_after = 0  # of a write; fixed at its first attempt
         self.alone = False  # it must not be a row of columns
         self.frame: Frame | None = None  # None: not sent in this attempt
@@ -114,6 +121,17 @@ class Call(asyncio.Future[Answer]):
         self.is_forwarded = False  # that node takes it to the shard
         self.in_doubt = False  # an attempt may have taken effect
         self.failures: Attempts | None = None  # made at the first one, which most calls never have
+
+    def bind(self, binding: Binding) -> None:
+        """Ties the call to the binding's cluster. If there is none yet, the call's answer decides it."""
+
+        def record_answer(_: object) -> None:
+            if not self.cancelled() and self.exception() is None:
+                binding.record_answer(self.origin)
+
+        self.binding = binding
+        if binding.origin is None:
+            self.add_done_callback(record_answer)
 
     def encode(self) -> bytes:
         """The call as an operation of its own."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from holdfast._session.claims import UNKNOWN_GROUP, Claims, Span
+from holdfast._shared.following import Origin
 from holdfast._shared.protocol import wire
 from holdfast.keys import KeyRange, namespace_span, position
 from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry
@@ -31,6 +32,11 @@ class Seen:
         self.token = token
         self.claims = Claims()
         self.is_full = False
+
+    @property
+    def origin(self) -> Origin:
+        """The cluster in which it was seen."""
+        return Origin(self.token.cluster_id, self.token.incarnation)
 
     def add(self, entry: TokenEntry) -> None:
         """Adds the entry of an answer."""

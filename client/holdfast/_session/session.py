@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from holdfast._process import fork_guard
 from holdfast._session import unary
+from holdfast._session.binding import CURRENT_BINDING, Binding
 from holdfast._session.call import LINEARIZABLE, SESSION, WRITE, Answer, Call, Deadlines, Frame, HedgedRead
 from holdfast._session.claims import Span
 from holdfast._session.cluster_identity import ClusterIdentity, check_peer, origin_of, token_mismatch
@@ -111,7 +112,7 @@ class Session:
         self.channels = channels or Channels()
         self.channels.check_peer = self._check_peer
         self.closed = False
-        self.may_follow = True  # to a cluster that replaces its own
+        self.binding: Binding | None = None  # of all calls, in place of that of their context
         self.tracer = _tracer()
         self._identity = ClusterIdentity()
         self._address_checks: asyncio.Task[None] | None = None
@@ -149,7 +150,7 @@ class Session:
     @property
     def origin(self) -> Origin:
         """The cluster that the session belongs to, once it has connected."""
-        return Origin(self.token.cluster_id, self.token.incarnation)
+        return self.seen.origin
 
     # ---- life cycle ----
 
@@ -243,6 +244,8 @@ class Session:
         deadline = now + timeout_s
         call = Call(self._loop, sequence, namespace, where, key, kind, level, now, deadline, table, is_place)
         call.paced = paced
+        if (binding := self.binding or CURRENT_BINDING.get()) is not None:
+            call.bind(binding)
         if self.tracer is not None:
             self.tracer.follow(call)
         table[sequence] = call
@@ -264,7 +267,7 @@ class Session:
         It does not touch the event loop. The caller removes the call from its table, or gives it to `adopt`.
         """
         shard, now = self.router.map.locate(namespace, where), self._loop.time()
-        if shard is None or self.closed or self._writes or self._reads:
+        if shard is None or self.closed or self._writes or self._reads or CURRENT_BINDING.get():
             return None
         if level == SESSION and (self.seen.is_full or self.seen.is_claimed(Span(*shard.span()))):
             return None
@@ -309,6 +312,11 @@ class Session:
 
     def _route(self, call: Call, now: float) -> None:
         """Gives the call to the stream of the node that should answer it."""
+        if call.binding is not None:
+            call.origin = self.origin
+            if self.has_connected and not call.binding.allows(call.origin):
+                self._fail(call, call.binding.refusal())
+                return
         known = self.router.map
         shard = (
             known.at(call.namespace, call.where)
@@ -853,7 +861,7 @@ class Session:
 
     def _on_other_cluster(self, stream: NodeStream, welcome: Any) -> None:
         """Follows the cluster at the stream's address if it has replaced the session's."""
-        if stream.address not in self.streams.endpoints or not self.may_follow:
+        if stream.address not in self.streams.endpoints:
             return
         learned, is_connected = self.router.nodes().values(), bool(self.streams.ready())
         new = self._identity.replacement(self.origin, learned, self._loop.time(), is_connected=is_connected)

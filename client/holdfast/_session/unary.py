@@ -12,6 +12,7 @@ import copy
 from collections.abc import AsyncGenerator, Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from holdfast._session.binding import CURRENT_BINDING, Binding
 from holdfast._session.router import Router
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared.any_node import call_any
@@ -37,6 +38,7 @@ class Session(Protocol):
     """What a unary call needs of `session.Session`."""
 
     closed: bool
+    binding: Binding | None
     router: Router
     channels: Channels
     streams: StreamPool
@@ -73,18 +75,18 @@ async def call(
     given the ms since that attempt began. Any other write has `once`: it is awaited until the deadline, and
     repeated only after a refusal.
 
-    With `follows`, the call continues in a cluster that replaces the session's, unless it is in doubt.
+    With `follows`, the call continues in a cluster that replaces the session's, unless in doubt or bound.
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
     tracer, is_write = session.tracer, once or repeated is not None
     deadline, lacking = clock() + timeout_s, set[str]()
     await session.wait_for_cluster(timeout_s)
-    origin = session.origin
+    origin, binding = session.origin, session.binding or CURRENT_BINDING.get() or Binding()
 
     def check_cluster() -> None:
         nonlocal origin
-        if session.origin != origin and (doubt_began or not follows):
+        if not binding.allows(session.origin) or (session.origin != origin and (doubt_began or not follows)):
             raise _ClusterReplacedError
         origin = session.origin
 
@@ -97,8 +99,7 @@ async def call(
         left_s = max(0.0, deadline - began)
         share_s = _attempt_s(session, timeout_s)
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
-        traced = trace_headers(tracer.traceparent()) if tracer else {}
-        headers = tuple((name, value.decode()) for name, value in traced.items())
+        headers = _trace_metadata(tracer)
         try:
             if once:
                 return await channels.call_once(address, method, data, left_s, headers, connect_s=share_s)
@@ -116,11 +117,21 @@ async def call(
     policy, left_s = ONCE_POLICY if once else POLICY, deadline - clock()
     with tracer.span(method.rpartition(".")[2]) if tracer else contextlib.nullcontext():
         try:
-            return await call_any(lambda: addresses(session, node), send, policy, left_s, is_write=is_write)
+            answer = await call_any(lambda: addresses(session, node), send, policy, left_s, is_write=is_write)
         except _ClusterReplacedError:
-            message = f"{origin} was replaced by {session.origin} during the call, which was not sent there"
-            outcome = Outcome.UNKNOWN if doubt_began else Outcome.REFUSED
-            raise error(Reason.STOPPED, message, outcome=outcome) from None
+            raise _replaced(binding.origin or origin, session.origin, is_in_doubt=bool(doubt_began)) from None
+    binding.record_answer(origin)
+    return answer
+
+
+def _replaced(old: Origin, new: Origin, *, is_in_doubt: bool) -> HoldfastError:
+    message = f"{old} was replaced by {new} during the call, which was not sent there"
+    return error(Reason.STOPPED, message, outcome=Outcome.UNKNOWN if is_in_doubt else Outcome.REFUSED)
+
+
+def _trace_metadata(tracer: Tracer | None) -> tuple[tuple[str, str], ...]:
+    traced = trace_headers(tracer.traceparent()) if tracer else {}
+    return tuple((name, value.decode()) for name, value in traced.items())
 
 
 def _attempt_s(session: Session, timeout_s: float) -> float:

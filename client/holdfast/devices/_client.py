@@ -11,6 +11,7 @@ from typing import Any, Literal, Protocol, Self
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._process.home_loop import HomeLoop
+from holdfast._session.binding import Binding
 from holdfast._shared import system
 from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
@@ -326,8 +327,11 @@ class Devices:
         self._client._home.check()
 
     async def _pages(self, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
+        binding = Binding()
         while True:
-            yield (page := await self._call(request, timeout_s))
+            with binding.applied():
+                page = await self._call(request, timeout_s)
+            yield page
             if not page.next:
                 return
             request.page = page.next

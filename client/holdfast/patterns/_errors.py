@@ -51,7 +51,7 @@ class LockTimeoutError(PatternError, TimeoutError):
 
 
 class LeaseLostError(PatternError):
-    """The lock or permit could not be renewed in time. Another holder may have it now."""
+    """The lock or permit was not renewed in time, or its cluster was replaced. Another may hold it now."""
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from holdfast._blocking.adapters import Adapter, blocking, iterating
 from holdfast._session import unary
+from holdfast._session.binding import Binding
 from holdfast._session.session import Session
 from holdfast._shared import system
 from holdfast._shared.documents import patches
@@ -167,13 +168,16 @@ class Rollouts:
     ) -> AsyncIterator[RolloutDevice]:
         """Scans the fleet for the devices with these verdicts (such as "bad") or outcomes. Default: all."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
-        state = (await self.get(name, timeout_s=timeout_s)).state
+        binding = Binding()
+        with binding.applied():
+            state = (await self.get(name, timeout_s=timeout_s)).state
         asked = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)]
         if asked != wanted:  # nodes up to 0.4.0 know only outcomes
             asked += [each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT]
         while True:
             request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=asked, page=place)
-            page = await self._call(request, timeout_s)
+            with binding.applied():
+                page = await self._call(request, timeout_s)
             for each in page.devices:
                 found = RolloutDevice(each.device, each.outcome, each.detail)
                 found.verdict = each.verdict or verdict_of(each.outcome, state)

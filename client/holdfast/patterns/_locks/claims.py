@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from holdfast._process.home_loop import CLOSED
+from holdfast._session.binding import Binding
 from holdfast._shared import system
 from holdfast.client import Client
 from holdfast.errors import (
@@ -73,14 +74,20 @@ class Claim:
         )
         await check_never_evicts(client)
         for pause in pauses(wait_s):
-            found = await self._permits.read(client)
-            if lease := await self._take_one(found):
-                return lease
+            binding = Binding()
+            try:
+                with binding.applied():
+                    found = await self._permits.read(client)
+                    if lease := await self._take_one(found, binding):
+                        return lease
+            except RefusedError:
+                if not (binding.is_broken and pause):  # otherwise the next attempt is in the new cluster
+                    raise
             await asyncio.sleep(pause)
         holder = (found[0].value or b"others").decode(errors="replace")[:100]
         raise LockTimeoutError(f"{name!r} was not free within {wait_s:g} s; it is held by {holder!r}")
 
-    async def _take_one(self, found: list[Reading]) -> Lease | None:
+    async def _take_one(self, found: list[Reading], binding: Binding) -> Lease | None:
         client, (_, keys, ttl_ms, is_renewed) = self._client, self._permits
         free = [pair for pair in zip(keys, found, strict=True) if pair[1].value in (None, self._owner)]
         # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
@@ -98,7 +105,9 @@ class Claim:
                 raise
             except UnknownOutcomeError:
                 return None
-            lease = Lease(client, key, taken.revision, ttl_ms, sent_ms, is_renewed=is_renewed)
+            lease = Lease(
+                client, key, taken.revision, ttl_ms, sent_ms, is_renewed=is_renewed, origin=binding.origin
+            )
             if lease.is_held:
                 self.lease = lease
                 del self._in_doubt[key]
@@ -129,12 +138,13 @@ class Claim:
         if (lease := self.lease) is not None:
             lease._keeper.cancel()
             try:
-                await client.delete(lease._key, if_revision=lease.token)
+                with lease._binding.applied():
+                    await client.delete(lease._key, if_revision=lease.token)
             except HoldfastError as problem:
-                self.was_lost |= isinstance(problem, ConditionFailedError)
+                self.was_lost |= isinstance(problem, ConditionFailedError) or lease._binding.is_broken
         await asyncio.gather(*self._in_doubt.values(), return_exceptions=True)
         for key in self._in_doubt:
-            with contextlib.suppress(HoldfastError):
+            with contextlib.suppress(HoldfastError), Binding().applied():
                 found = await client.get(key, level=Level.LINEARIZABLE)
                 if found.value == self._owner:
                     await client.delete(key, if_revision=found.revision)

@@ -3,6 +3,8 @@
 Invariant: a holder gives up its lease a tenth of the time to live before the cluster expires it. It counts
 from before it sent the request, on a clock that also runs while the machine sleeps.
 
+A lease belongs to the cluster that has granted it, and is lost when the client follows another one.
+
 A holder can be paused at any point, so a lease alone cannot protect a write. The fencing token does that.
 """
 
@@ -14,7 +16,9 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
+from holdfast._session.binding import Binding, Fence
 from holdfast._shared import system
+from holdfast._shared.following import Origin
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, error
@@ -67,19 +71,34 @@ class Lease:
     """
 
     def __init__(
-        self, client: Client, key: bytes, token: int, ttl_ms: int, sent_ms: float, *, is_renewed: bool = True
+        self,
+        client: Client,
+        key: bytes,
+        token: int,
+        ttl_ms: int,
+        sent_ms: float,
+        *,
+        is_renewed: bool = True,
+        origin: Origin | None = None,
     ) -> None:
         self.token = token
-        self.fence = Compare.revision(key, token)
+        self._binding = Binding(origin or client._backend.seen.origin)
+        self.fence: Compare = Fence(key, revision_is=token, origin=self._binding.origin)
         self._client, self._key, self._ttl_ms = client, key, ttl_ms
         self._until_ms = sent_ms + (SAFE_SHARE if is_renewed else 1) * ttl_ms
         self._is_given_up = False  # any thread may set it
-        self._keeper = asyncio.create_task(self._keep() if is_renewed else self._run_out())
+        with self._binding.applied():
+            self._keeper = asyncio.create_task(self._keep() if is_renewed else self._run_out())
 
     @property
     def is_held(self) -> bool:
         """Whether the lease is still valid. Once false, it stays false."""
-        return self._left_s() > 0 and not (self._is_given_up or self._client._home.is_closed)
+        is_in_its_cluster = self._binding.allows(self._client._backend.seen.origin)
+        return (
+            is_in_its_cluster
+            and self._left_s() > 0
+            and not (self._is_given_up or self._client._home.is_closed)
+        )
 
     def check(self) -> None:
         """Raises LeaseLostError unless the lease is held."""
@@ -97,7 +116,7 @@ class Lease:
         """Gives a lease that is not renewed a new time to live. False: it has ended."""
         sent_ms = self._client._backend.clock_ms()
         self._until_ms = min(self._until_ms, sent_ms + ttl_ms)  # the answer may be lost
-        is_ours = await renew(self._client, self._key, self.token, ttl_ms)
+        is_ours = (await self._client.txn([self.fence], [Step.touch(self._key, ttl_ms=ttl_ms)])).succeeded
         self._until_ms = sent_ms + ttl_ms if is_ours else 0.0
         return is_ours
 

@@ -1,0 +1,61 @@
+"""Keeps work of several calls in one cluster, although the session may follow another one meanwhile.
+
+A cursor or a revision means nothing in another cluster. See
+docs/design/client-session.md#which-cluster-a-client-belongs-to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+from holdfast._shared.following import Origin
+from holdfast._shared.protocol.arguments import Compare
+from holdfast.errors import HoldfastError, Reason, error
+
+CURRENT_BINDING: ContextVar[Binding | None] = ContextVar("holdfast_binding", default=None)
+
+
+@dataclass(slots=True)
+class Binding:
+    """Ties calls to one cluster. A session refuses them once it is in another one.
+
+    Attributes:
+        origin: the cluster. If it is not given, it is the first that answers one of the calls.
+        is_broken: whether the session has been found in another cluster. It never becomes false again.
+    """
+
+    origin: Origin | None = None
+    is_broken: bool = False
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Binds the calls and tasks that start in the block. A generator must not yield in it."""
+        token = CURRENT_BINDING.set(self)
+        try:
+            yield
+        finally:
+            with suppress(ValueError):  # the garbage collector closes a coroutine in another context
+                CURRENT_BINDING.reset(token)
+
+    def record_answer(self, origin: Origin) -> None:
+        self.origin = self.origin or origin
+
+    def allows(self, present: Origin) -> bool:
+        """Whether the work may continue in a session that now belongs to this cluster."""
+        if self.origin not in (None, present):
+            self.is_broken = True
+        return not self.is_broken
+
+    def refusal(self) -> HoldfastError:
+        message = f"the work began in {self.origin}, which was replaced by another cluster: start it again"
+        return error(Reason.STOPPED, message)
+
+
+@dataclass(frozen=True, slots=True)
+class Fence(Compare):
+    """The condition of a lease, which can hold only in the cluster that has granted the lease."""
+
+    origin: Origin | None = None
