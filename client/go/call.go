@@ -43,7 +43,10 @@ type call struct {
 	logEntry *list.Element // the identity of a write
 	origin   origin        // the cluster to which a write was last sent
 
+	boundTo origin // of a later page: the cluster of the earlier ones
+
 	// The current attempt.
+	routedIn   origin
 	shard      *shard
 	reads      span // at the level Session
 	route      route
@@ -217,6 +220,7 @@ func (c *Client) findRoute(ctx context.Context, k *call) *Error {
 	if failure := c.checkOrigin(k); failure != nil {
 		return failure
 	}
+	k.routedIn = c.session.origin
 	c.locate(k)
 	k.route = c.route(k)
 	return nil
@@ -227,6 +231,10 @@ func (c *Client) checkOrigin(k *call) *Error {
 	if k.level == Session && c.session.isRefuted {
 		c.session.isRefuted = false
 		return foreignTokenError()
+	}
+	if k.boundTo.isForeignTo(c.session.origin) {
+		k.isFinal = true
+		return refusal(pb.Reason_REASON_STOPPED, "the cluster was replaced between two pages: start again")
 	}
 	if !k.origin.isForeignTo(c.session.origin) {
 		return nil

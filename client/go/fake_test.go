@@ -239,6 +239,8 @@ func (f *fakeCluster) next() *received {
 var requestTypes = map[string]proto.Message{
 	pb.Cache_Get_FullMethodName:         &pb.GetRequest{},
 	pb.Cache_Put_FullMethodName:         &pb.PutRequest{},
+	pb.Cache_Scan_FullMethodName:        &pb.ScanRequest{},
+	pb.Cache_Delete_FullMethodName:      &pb.DeleteRequest{},
 	pb.Cache_GetTime_FullMethodName:     &pb.GetTimeRequest{},
 	pb.Watch_WatchPrefix_FullMethodName: &pb.WatchPrefixRequest{},
 	pb.Devices_Get_FullMethodName:       &pb.DevicesGetRequest{},

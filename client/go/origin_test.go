@@ -116,3 +116,29 @@ func TestAWaitingStubCallIsNotSentToANewCluster(t *testing.T) {
 		equal(t, "the number of requests", len(cluster.arrived()), 0)
 	})
 }
+
+func TestPagesDoNotContinueInANewCluster(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(blackHole, 2, 3)
+		client := cluster.connect(1)
+		scan := start(func() (*Item, error) {
+			for item, err := range client.Scan(t.Context(), "k") {
+				return item, err
+			}
+			return nil, nil
+		})
+		cluster.next().reply(&pb.ScanResponse{Page: &pb.ScanPage{Next: []byte("k5")}})
+		cluster.next()
+		deletion := start(func() (uint64, error) {
+			deleted, _, err := client.DeletePrefix(t.Context(), "k")
+			return deleted, err
+		})
+		cluster.next().reply(&pb.DeleteResponse{Deleted: 1, More: true})
+		cluster.next().fail(&pb.Error{Reason: pb.Reason_REASON_BUSY, Outcome: Refused, RetryAfterMs: 1000})
+		synctest.Wait()
+		cluster.restart(otherCluster)
+		scan.fails(t, pb.Reason_REASON_STOPPED, Refused)
+		deletion.fails(t, pb.Reason_REASON_STOPPED, Unknown)
+		equal(t, "the number of requests", len(cluster.arrived()), 0)
+	})
+}

@@ -17,8 +17,9 @@ const (
 func (c *Client) Scan(ctx context.Context, prefix string, level ...Level) iter.Seq2[*Item, error] {
 	return func(yield func(*Item, error) bool) {
 		var from []byte
+		var cluster origin
 		for {
-			page, failure := c.scanPage(ctx, prefix, from, chosenLevel(level))
+			page, failure := c.scanPage(ctx, prefix, from, chosenLevel(level), &cluster)
 			if failure != nil {
 				yield(nil, failure)
 				return
@@ -36,7 +37,7 @@ func (c *Client) Scan(ctx context.Context, prefix string, level ...Level) iter.S
 	}
 }
 
-func (c *Client) scanPage(ctx context.Context, prefix string, from []byte, level Level) (*pb.ScanPage, *Error) {
+func (c *Client) scanPage(ctx context.Context, prefix string, from []byte, level Level, cluster *origin) (*pb.ScanPage, *Error) {
 	if len(prefix) > maxOperationBytes {
 		return nil, tooLarge(len(prefix))
 	}
@@ -54,7 +55,7 @@ func (c *Client) scanPage(ctx context.Context, prefix string, from []byte, level
 		failure := a.invoke(pb.Cache_Scan_FullMethodName, request, response)
 		return response.Header, failure
 	}
-	failure := c.do(ctx, k)
+	failure := c.doPage(ctx, k, cluster)
 	return response.Page, failure
 }
 
@@ -69,8 +70,9 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint6
 	}
 	keys := &pb.KeyRange{Prefix: []byte(prefix), Places: &pb.Places{}}
 	exact = true
+	var cluster origin
 	for lostPages := 0; ; {
-		page, failure := c.deletePage(ctx, keys)
+		page, failure := c.deletePage(ctx, keys, &cluster)
 		if failure != nil {
 			if failure.Reason == pb.Reason_REASON_SEQUENCE_REUSED && lostPages < maxLostPages {
 				lostPages++
@@ -93,7 +95,7 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint6
 	}
 }
 
-func (c *Client) deletePage(ctx context.Context, keys *pb.KeyRange) (*pb.DeleteResponse, *Error) {
+func (c *Client) deletePage(ctx context.Context, keys *pb.KeyRange, cluster *origin) (*pb.DeleteResponse, *Error) {
 	request := &pb.DeleteRequest{Key: c.keyMessage(nil), Delete: &pb.Delete{Range: keys, Paged: true}}
 	response := &pb.DeleteResponse{}
 	k := &call{isWrite: true}
@@ -101,5 +103,13 @@ func (c *Client) deletePage(ctx context.Context, keys *pb.KeyRange) (*pb.DeleteR
 		failure := a.invokeWrite(pb.Cache_Delete_FullMethodName, request, response, &request.RequestId)
 		return response.Header, failure
 	}
-	return response, c.do(ctx, k)
+	return response, c.doPage(ctx, k, cluster)
+}
+
+// doPage keeps all pages in the cluster of the first one, because a cursor means nothing in another cluster.
+func (c *Client) doPage(ctx context.Context, k *call, cluster *origin) *Error {
+	k.boundTo = *cluster
+	failure := c.do(ctx, k)
+	*cluster = k.routedIn
+	return failure
 }

@@ -8,6 +8,7 @@ import { type HoldfastError, unprefixed } from "./errors";
 import type { WatchPrefixResponse__Output } from "./generated/holdfast/v1/WatchPrefixResponse";
 import * as keys from "./operations/keys";
 import { deletePage, scanPage } from "./operations/ranges";
+import { Pages } from "./pipeline/call";
 import { readSettings } from "./settings";
 import type * as t from "./types";
 import { type Subject, Watch } from "./watching";
@@ -134,9 +135,10 @@ export class Holdfast {
   async *scan(prefix: t.Bytes, ...options: [t.ReadOptions?]): AsyncGenerator<t.Item, void> {
     const read = check.last(options, check.READ);
     const range = Buffer.from(check.bytes(prefix, "prefix"));
+    const pages = new Pages();
     let from = NO_BYTES;
     do {
-      const page = await this.#cluster.submit(scanPage(range, from, read), read);
+      const page = await this.#cluster.submit(scanPage(range, from, read, pages), read);
       for (const { key, value, revision, ttlMs } of page.items) {
         yield { key, value, revision: BigInt(revision), ttlMs: Number(ttlMs) || undefined };
       }
@@ -150,11 +152,12 @@ export class Holdfast {
     const range = Buffer.from(check.bytes(prefix, "prefix"));
     if (!range.length) check.invalid("prefix", "is empty, which would delete all keys");
     const deleted = { count: 0, isExact: true };
+    const pages = new Pages();
     let start = NO_BYTES;
     let lostPages = 0;
     for (;;) {
       try {
-        const page = await this.#cluster.submit(deletePage(range, start), call);
+        const page = await this.#cluster.submit(deletePage(range, start, pages), call);
         deleted.count += Number(page.deleted);
         deleted.isExact &&= !page.uncounted;
         if (!page.more) return deleted;

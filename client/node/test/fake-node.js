@@ -49,7 +49,7 @@ class FakeNode {
     this.server = new grpc.Server();
     const handle = (method) => (call, respond) => this.calls.put({ method, request: call.request, call, respond });
     const handlers = (...methods) => Object.fromEntries(methods.map((method) => [method, handle(method)]));
-    const cache = handlers("Get", "Put", "Delete", "Increment", "Touch", "Txn", "GetTime");
+    const cache = handlers("Get", "Put", "Delete", "Increment", "Touch", "Txn", "Scan", "GetTime");
     this.server.addService(services.Cache.service, { ...cache, Stream: (stream) => this.serve(stream) });
     this.server.addService(services.Devices.service, handlers("Get", "Update", "Delete", "Watch"));
     this.server.addService(services.Watch.service, handlers("WatchPrefix"));

@@ -201,6 +201,21 @@ test("a write in doubt is not retried in a cluster that was created again", asyn
   await call;
 });
 
+test("a scan does not continue in a cluster that was created again", async (context) => {
+  const { client, node } = await start(context);
+  const page = { items: [{ key: Buffer.from("k1") }], next: Buffer.from("k2") };
+  node.calls.serve(({ respond }) => respond(null, { page }));
+  const items = client.scan("k");
+  await items.next();
+  const inDoubt = assert.rejects(client.increment("k"), { message: /created again/ });
+  const frame = await node.frames.take();
+  node.welcome.incarnation++;
+  frame.lose();
+  await inDoubt;
+  await assert.rejects(items.next(), { reason: "STOPPED", message: /was replaced/ });
+  await client.scan("k").next();
+});
+
 test("a write that is too late by a wrong clock is sent again with the node's time", async (context) => {
   const { client, node } = await start(context);
   const call = client.put("k", "v");

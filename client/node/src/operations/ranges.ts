@@ -2,7 +2,7 @@
 import type { DeleteResponse__Output } from "../generated/holdfast/v1/DeleteResponse";
 import type { ScanPage__Output } from "../generated/holdfast/v1/ScanPage";
 import type { ScanResponse__Output } from "../generated/holdfast/v1/ScanResponse";
-import type { Level, Operation } from "../pipeline/call";
+import type { Level, Operation, Pages } from "../pipeline/call";
 import { decode, encode } from "../wire/messages";
 import { NO_BYTES, Writer } from "../wire/protobuf";
 import { isLinearizable, LEVEL_NUMBERS, replyOf } from "./keys";
@@ -16,6 +16,7 @@ export function scanPage(
   prefix: Buffer,
   from: Buffer,
   { level = "LINEARIZABLE", boundMs }: { level?: Level; boundMs?: number },
+  pages: Pages,
 ): Operation<Pick<ScanPage__Output, "items" | "next">> {
   return {
     ...ANY_SHARDS,
@@ -24,6 +25,7 @@ export function scanPage(
     isWrite: false,
     hasRequestId: false,
     level,
+    pages,
     path: "/holdfast.v1.Cache/Scan",
     request(attempt) {
       const scan = { range: { prefix }, limit: PAGE_KEYS, from, level: LEVEL_NUMBERS[attempt.level], boundMs };
@@ -31,6 +33,7 @@ export function scanPage(
       return new Writer().append(request).message(SCAN_TOKEN_FIELD, attempt.token).finish();
     },
     reply(response) {
+      pages.hasBegun = true;
       const { header, page } = decode<ScanResponse__Output>("ScanResponse", response);
       return { ...replyOf(header, page ?? { items: [], next: NO_BYTES }), isLinearizable: isLinearizable(header) };
     },
@@ -38,7 +41,7 @@ export function scanPage(
 }
 
 /** start: the place at which the page begins. */
-export function deletePage(prefix: Buffer, start: Buffer): Operation<DeleteResponse__Output> {
+export function deletePage(prefix: Buffer, start: Buffer, pages: Pages): Operation<DeleteResponse__Output> {
   return {
     ...ANY_SHARDS,
     sizeBytes: prefix.length,
@@ -46,6 +49,7 @@ export function deletePage(prefix: Buffer, start: Buffer): Operation<DeleteRespo
     isWrite: true,
     hasRequestId: true,
     level: "LINEARIZABLE",
+    pages,
     path: "/holdfast.v1.Cache/Delete",
     request({ namespace, requestId }) {
       const range = { prefix, places: { start } };
@@ -53,6 +57,7 @@ export function deletePage(prefix: Buffer, start: Buffer): Operation<DeleteRespo
       return new Writer().append(request).message(DELETE_REQUEST_ID_FIELD, requestId).finish();
     },
     reply(response) {
+      pages.hasBegun = true;
       const page = decode<DeleteResponse__Output>("DeleteResponse", response);
       return replyOf(page.header, page);
     },

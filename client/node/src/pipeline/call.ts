@@ -29,6 +29,13 @@ export interface Reply<Value> {
   readonly stampMs?: number;
 }
 
+/** Keeps all pages in the cluster that has answered the first one, because a cursor means nothing in another cluster. */
+export class Pages {
+  /** That of the session at the latest attempt. */
+  generation = 0;
+  hasBegun = false;
+}
+
 /** What a caller asks for. It holds copies of the caller's bytes, so every attempt sends the same. */
 export interface Operation<Value = unknown> {
   /** Whether it only reads, so that it may run beside other reads of its key. */
@@ -47,6 +54,8 @@ export interface Operation<Value = unknown> {
   readonly sizeBytes: number;
   /** Undefined: it travels only as a unary call. Otherwise its value is a Result. */
   readonly framed: Framed | undefined;
+  /** Of a page: what it shares with the other pages. */
+  readonly pages?: Pages;
   /** Of the method for its next unary request. */
   readonly path: string;
   request(attempt: Attempt): Buffer;

@@ -43,6 +43,7 @@ const OUT_OF_ORDER = noAnswer(
   "after a lost answer, the writes of this key have taken effect in another order: read the key",
 );
 const CREATED_AGAIN = noAnswer("STOPPED", "the cluster was created again, and does not know this write");
+const REPLACED = refusal("STOPPED", "the cluster was replaced between two pages: start again");
 
 export class Pipeline {
   private readonly open = new OpenCalls((call) => this.abandon(call, CANCELLED));
@@ -216,6 +217,7 @@ export class Pipeline {
 
   /** Unary calls have no order, so the writes of a run go one at a time. */
   private sendUnary(run: Run, link: Link, now: number): void {
+    for (const call of run.calls) this.keepInCluster(call);
     this.beginAttempts(run, 1, now);
     const [call] = run.calls;
     if (!call) return;
@@ -231,6 +233,14 @@ export class Pipeline {
       if (Buffer.isBuffer(answer)) this.onResponse(call, link, answer, attempt);
       else this.onUnaryFailure(call, link, answer);
     });
+  }
+
+  /** Ends a page whose earlier pages are of another cluster. */
+  private keepInCluster(call: Call): void {
+    const { pages } = call.operation;
+    if (!pages || call.isDone) return;
+    if (pages.hasBegun && pages.generation !== this.session.generation) this.abandon(call, REPLACED);
+    else pages.generation = this.session.generation;
   }
 
   // ---- answers in ----

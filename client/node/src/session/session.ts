@@ -11,6 +11,8 @@ export class Session {
   readonly id = randomBytes(16);
   readonly map: ShardMap;
   readonly tokens: Tokens;
+  /** Rises with each cluster that it joins. */
+  generation = 0;
   /** All positions of the namespace. */
   private readonly everything: Range;
   private nextSequence = 1;
@@ -30,6 +32,7 @@ export class Session {
 
   /** Begins with a cluster, or with a new incarnation of it. */
   join(origin: Origin): void {
+    this.generation++;
     this.map.clear();
     this.clockOffsets.clear();
     this.tokens.confirmOrigin(origin);

@@ -56,6 +56,8 @@ abstract class Call<T> {
     long doubtSince;
     /** {@link Nodes#generation} at the latest attempt. */
     int generation;
+    /** Of a later page: the generation of the earlier ones. 0: it may go to any cluster. */
+    int boundGeneration;
 
     /** With {@link #notAfterMs}, the identity of a write, which all its attempts share. 0: it has none yet. */
     long sequence;

@@ -140,7 +140,8 @@ public final class Holdfast<K, V> implements AutoCloseable {
     /** The keys with a prefix, fetched as they are needed. Each page is consistent, but the whole is not a snapshot. */
     public Stream<Item<K, V>> scan(K prefix, Read read) {
         var bytes = operations.bytesOf(prefix);
-        Function<ByteString, ScanPage> fetch = from -> pipeline.call(new RangeCalls.Scan(bytes, from, read.get()));
+        var calls = new RangeCalls.Pages(pipeline);
+        Function<ByteString, ScanPage> fetch = from -> calls.call(new RangeCalls.Scan(bytes, from, read.get()));
         UnaryOperator<ScanPage> next = page -> page.getNext().isEmpty() ? null : fetch.apply(page.getNext());
         var pages = Stream.iterate(fetch.apply(ByteString.EMPTY), Objects::nonNull, next);
         return pages.flatMap(page -> page.getItemsList().stream()).map(operations::item);
@@ -150,13 +151,14 @@ public final class Holdfast<K, V> implements AutoCloseable {
     public Deleted deletePrefix(K prefix) {
         var bytes = operations.bytesOf(prefix);
         require(!bytes.isEmpty(), "the prefix is empty, which would delete all keys");
+        var calls = new RangeCalls.Pages(pipeline);
         var from = ByteString.EMPTY;
         long count = 0;
         int lostPages = 0;
         boolean isExact = true;
         while (true) {
             try {
-                var page = pipeline.call(new RangeCalls.DeletePage(bytes, from));
+                var page = calls.call(new RangeCalls.DeletePage(bytes, from));
                 count += page.getDeleted();
                 isExact &= !page.getUncounted();
                 if (!page.getMore()) return new Deleted(count, isExact);

@@ -15,6 +15,25 @@ final class RangeCalls {
 
     private RangeCalls() {}
 
+    /** Keeps all pages in the cluster of the first one, because a cursor means nothing in another cluster. */
+    static final class Pages {
+        private final Pipeline pipeline;
+        private int generation;
+
+        Pages(Pipeline pipeline) {
+            this.pipeline = pipeline;
+        }
+
+        <T> T call(Call<T> page) {
+            page.boundGeneration = generation;
+            try {
+                return pipeline.call(page);
+            } finally {
+                if (generation == 0) generation = page.generation;
+            }
+        }
+    }
+
     /** Reads one page. */
     static final class Scan extends Call<ScanPage> {
         private final ByteString prefix;

@@ -19,6 +19,8 @@ final class Sender {
             Failures.refused(REASON_DEADLINE, "the call has waited in the client for most of its timeout");
     private static final Types.Error NEW_CLUSTER =
             Failures.unknown(REASON_STOPPED, "the cluster was created again, and cannot tell what became of the write");
+    private static final Types.Error REPLACED_BETWEEN_PAGES =
+            Failures.refused(REASON_STOPPED, "the cluster was replaced between two pages: start again");
 
     private final Pipeline pipeline;
     private final Queue<Turn> awaitingNode = new ArrayDeque<>();
@@ -184,6 +186,8 @@ final class Sender {
 
     private Types.Error obstacle(Call<?> call, long now) {
         if (call.isInDoubt && call.generation != pipeline.nodes.generation) return NEW_CLUSTER;
+        boolean isBound = call.boundGeneration != 0;
+        if (isBound && call.boundGeneration != pipeline.nodes.generation) return REPLACED_BETWEEN_PAGES;
         if (now > call.lastStart()) return TOO_LATE_TO_SEND;
         return call.isSessionRead() ? pipeline.tokens.takeRefutation() : null;
     }

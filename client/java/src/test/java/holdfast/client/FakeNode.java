@@ -9,6 +9,8 @@ import holdfast.v1.CacheOuterClass.IncrementRequest;
 import holdfast.v1.CacheOuterClass.IncrementResponse;
 import holdfast.v1.CacheOuterClass.Operation;
 import holdfast.v1.CacheOuterClass.Result;
+import holdfast.v1.CacheOuterClass.ScanRequest;
+import holdfast.v1.CacheOuterClass.ScanResponse;
 import holdfast.v1.CacheOuterClass.StreamRequest;
 import holdfast.v1.CacheOuterClass.StreamResponse;
 import holdfast.v1.Types;
@@ -131,6 +133,15 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
     @Override
     public void close() {
         server.shutdownNow();
+    }
+
+    /** Every page has one key, and names a next page. */
+    @Override
+    public void scan(ScanRequest request, StreamObserver<ScanResponse> responses) {
+        var response = ScanResponse.newBuilder();
+        response.getPageBuilder().setNext(CUT).addItemsBuilder().setKey(CUT);
+        responses.onNext(response.build());
+        responses.onCompleted();
     }
 
     @Override

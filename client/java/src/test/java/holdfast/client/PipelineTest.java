@@ -119,6 +119,18 @@ class PipelineTest {
     }
 
     @Test
+    void aScanDoesNotContinueInANewIncarnation() {
+        connect();
+        var items = cache.scan("", Options.LINEARIZABLE);
+        node.incarnation = 2;
+        loseFirstAnswer();
+        cache.get("k");
+        var failure = assertThrows(HoldfastException.class, () -> items.limit(3).toList());
+        assertEquals(holdfast.v1.Types.Reason.REASON_STOPPED, failure.reason());
+        assertEquals(3, cache.scan("", Options.LINEARIZABLE).limit(3).toList().size());
+    }
+
+    @Test
     void aStrayNodeAtOneOfTwoEndpointsIsNotFollowedDuringAShortOutage() throws IOException {
         var down = new FakeNode();
         down.close();
