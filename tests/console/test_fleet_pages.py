@@ -361,6 +361,7 @@ def test_a_change_gets_a_minute_and_stays_in_doubt_after_a_later_refusal(page, n
         dialog.get_by_role("button", name="Pause").click()
         expect(dialog).to_contain_text(re.compile(f"may or may not.*proxy says {status}", re.DOTALL))
     assert timeouts == ["60000", "60000"]
+    node.run("rollout pause doubt -n fleet")  # or its worker would go on reading while later tests count gets
 
 
 def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
