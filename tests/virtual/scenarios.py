@@ -36,7 +36,14 @@ NOTED_S = 2.0
 """By then each replica has noted on its disk how far its log is committed."""
 
 
-def with_cluster(nodes: int = 3, *, splits: Sequence[str] = (), settings: str = "", is_started: bool = True):
+def with_cluster(
+    nodes: int = 3,
+    *,
+    splits: Sequence[str] = (),
+    settings: str = "",
+    is_started: bool = True,
+    seed: int = SEED,
+):
     """The test gets the argument `cluster`: it is ready, and only drains and requested plans change it."""
 
     def decorate(scenario):
@@ -50,7 +57,7 @@ def with_cluster(nodes: int = 3, *, splits: Sequence[str] = (), settings: str = 
                     async with asyncio.timeout(WITHIN_S):
                         await scenario(cluster=cluster, **arguments)
 
-            run(main, SEED)
+            run(main, seed)
 
         for_pytest = [
             each for each in inspect.signature(scenario).parameters.values() if each.name != "cluster"
