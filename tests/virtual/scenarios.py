@@ -36,14 +36,7 @@ NOTED_S = 2.0
 """By then each replica has noted on its disk how far its log is committed."""
 
 
-def with_cluster(
-    nodes: int = 3,
-    *,
-    splits: Sequence[str] = (),
-    settings: str = "",
-    is_started: bool = True,
-    seed: int = SEED,
-):
+def with_cluster(nodes: int = 3, *, splits: Sequence[str] = (), settings: str = "", is_started: bool = True):
     """The test gets the argument `cluster`: it is ready, and only drains and requested plans change it."""
 
     def decorate(scenario):
@@ -57,7 +50,7 @@ def with_cluster(
                     async with asyncio.timeout(WITHIN_S):
                         await scenario(cluster=cluster, **arguments)
 
-            run(main, seed)
+            run(main, SEED)
 
         for_pytest = [
             each for each in inspect.signature(scenario).parameters.values() if each.name != "cluster"

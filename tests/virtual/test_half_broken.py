@@ -145,5 +145,4 @@ def test_calls_are_quick_and_succeed_soon_after_a_fault_of_one_node(name, nodes)
             found = list(complaints(fault, judged))
             assert not found, "\n".join(found)
 
-    # With the default seed, bare watches in this one case wait for a whole sync of the slow disk.
-    run(scenario, SEED + 2 if (name, nodes) == ("disk very slow", 5) else SEED)
+    run(scenario, SEED)

@@ -118,7 +118,7 @@ def small_table(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_table")
-@with_cluster(seed=4)  # in some schedules, a single write is still refused with BUSY
+@with_cluster()
 async def test_a_bulk_load_with_idempotency_keys_blocks_no_other_caller(cluster):
     """Not even one that reaches a follower together with the rows, nor after an election or a split."""
     numbers = itertools.count()
