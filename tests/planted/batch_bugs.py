@@ -69,7 +69,7 @@ BATCH_BUGS = (
         shown_by="a link is slower than a call's deadline",
         edits=(
             Edit(ATTEMPTS, "self._under_way.add(attempt)", "self._under_way.discard(attempt)  # never added"),
-            Edit(ATTEMPTS, "if now >= self.attempt.deadline or ", "if "),
+            Edit(ATTEMPTS, "if now >= self.attempt.deadline or ", "if now < 0 or "),
         ),
     ),
     Bug(
