@@ -111,7 +111,11 @@ async def test_no_client_can_use_the_session_of_idempotency_keys(cluster):
 
 @pytest.fixture
 def small_table(monkeypatch):
-    """For 1,365 records. After a burst, a shard takes 6 writes a second."""
+    """For 1,365 records. After a burst, a shard takes 6 writes a second.
+
+    Batches shrink with the table. As with the real limits, the largest costs two seconds of that rate.
+    """
+    monkeypatch.setattr("holdfast_node.requests.request.BATCH_OPERATIONS_MAX", 12)
     monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 256 * limits.KIB)
     monkeypatch.setattr(record_budget, "TABLE_BYTES", 256 * limits.KIB)
 

@@ -13,6 +13,7 @@ from holdfast_node import limits
 from holdfast_node.cache import sessions
 from holdfast_node.cache.encoding.commands import encode_level
 from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.requests.request import BATCH_OPERATIONS_MAX
 from holdfast_node.shard import keyed_pacer, record_budget
 from holdfast_node.status.session_tables import session_table_problems
 
@@ -126,6 +127,14 @@ def fill_with_request_ids(replica: Replica1) -> None:
 
 def problems(replica: Replica1) -> dict[str, list[str]]:
     return {kind: texts for kind, texts in session_table_problems(1, [replica.shard]).items() if texts}
+
+
+def test_the_largest_batch_leaves_no_debt_that_other_callers_would_wait_for(monkeypatch) -> None:
+    monkeypatch.undo()
+    largest = BATCH_OPERATIONS_MAX * (limits.REPEAT_RECORD_BYTES + limits.REPEAT_VALUE_BYTES_MAX)
+    floor_bytes_per_s = record_budget.TABLE_BYTES / 2 / record_budget.RECORD_S
+
+    assert largest + limits.REPEAT_SESSION_BYTES <= record_budget.SAVED_S * floor_bytes_per_s
 
 
 def test_a_burst_may_take_about_half_of_the_table_at_once() -> None:
