@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from holdfast_raft.consensus.context import DiskState
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.proposals import EntryTimes, ProposalDone
 from holdfast_raft.consensus.reads.read_index import Waiter
@@ -135,6 +136,8 @@ class Driver(Protocol):
 
     timing: Timing
 
+    @property
+    def disk(self) -> DiskState: ...
     def mark(self, group: Any) -> None:
         """Requests a turn of the group."""
         ...

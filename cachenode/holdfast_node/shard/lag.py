@@ -7,17 +7,23 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast_raft.platform.clock import Clock
 
-from holdfast_node.raft_group import RaftGroup
+from holdfast_node.raft_group import Driver, RaftGroup
 
 BEHIND_TIMEOUTS: Final = 3.3
 """Of the longest election timeouts, so 2 s by default. An election takes less."""
+SLOW_DISK_TIMEOUTS: Final = 0.7
+"""The same for a follower whose disk lags.
+
+Its leader sends only so many entries that it has not synced. So it would stall its watches before each sync,
+and yet catch up within BEHIND_TIMEOUTS.
+"""
 
 
 class Lag:
     """How far one replica is behind. A new one counts as current."""
 
-    def __init__(self, group: RaftGroup, clock: Clock, timeout_s: float) -> None:
-        self._behind_s = BEHIND_TIMEOUTS * timeout_s
+    def __init__(self, group: RaftGroup, clock: Clock, driver: Driver) -> None:
+        self._driver = driver
         self._group = group
         self._clock = clock
         self._current_at = clock.monotonic()
@@ -29,11 +35,16 @@ class Lag:
         now, age_ms = self._clock.monotonic(), self._group.age_ms()
         if age_ms is not None:
             self._current_at = max(self._current_at, now - age_ms / 1000)
-        if now - self._current_at <= self._behind_s:
+        if now - self._current_at <= self._tolerated_s():
             return None
         behind = (
-            f"this replica may be missing {now - self._current_at:.0f} s of changes: watch at another one"
+            f"this replica may be missing {now - self._current_at:.1f} s of changes: watch at another one"
         )
         if self._group.has_quorum():
             return error(Reason.LAGGING, behind, applied_index=self._group.applied_index)
         return error(Reason.NO_QUORUM, f"{behind}. It knows no leader that a majority confirms")
+
+    def _tolerated_s(self) -> float:
+        group, driver = self._group, self._driver
+        is_slow_follower = driver.disk.is_lagging and not group.is_leader and group.has_quorum()
+        return (SLOW_DISK_TIMEOUTS if is_slow_follower else BEHIND_TIMEOUTS) * driver.timing.timeout_max

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from holdfast.keys import KeyRange
@@ -60,6 +61,7 @@ class Driver:
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.timing = Timing()
+        self.disk = SimpleNamespace(is_lagging=False)
         self.marked = False
         self.offsets: dict[int, int] = {2: 0, 3: 0}
         self.timers: list[tuple[float, int, Callable[[], None]]] = []
