@@ -25,8 +25,10 @@ from holdfast.errors import HoldfastError
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
+from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.config import from_mapping
+from holdfast_node.shard.reads import Read
 from holdfast_node.shard.shard import Shard
 
 from tests.one_node import one_node
@@ -79,7 +81,15 @@ def read(shard: Shard, rows: int) -> Start:
     keys = [shard.entry.range.start + b"/%d" % row for row in range(rows)]
     kind = {"key": keys[0], "get": {}} if rows == 1 else {"get_many": {"keys": keys}}
     ops = [decode_operation(pb.Operation(sequence=1, **kind).SerializeToString())]
-    return lambda done: shard.read(Level.LINEARIZABLE, 0, False, ops, None, time.monotonic() + 5, done)
+
+    def start(done: Callable[..., None]) -> None:
+        def take(read: Read) -> None:
+            done(read.outcome or shard.reads.take(read, limits.RESPONSE_BYTES))
+
+        now = time.monotonic()
+        shard.reads.start(Read(None, shard, ops, Level.LINEARIZABLE, now + 5, take), 0, False, now)
+
+    return start
 
 
 async def together(starts: list[Start]) -> None:

@@ -96,7 +96,7 @@ class RaftGroup(Protocol):
         ...
 
     def join_round(self, waiter: Waiter) -> None:
-        """As `barrier`, for the short path: it makes no closure, and leaves a sleeping group asleep."""
+        """As `barrier`, but it leaves a sleeping group asleep, and does not wait for the index."""
         ...
 
     @property

@@ -33,8 +33,8 @@ from holdfast_node.network.direct_connection import AcceptedDirect
 from holdfast_node.network.grpc_call import GrpcCall
 from holdfast_node.network.grpc_connection import GrpcConnection
 from holdfast_node.node.forwarder import FORWARDED_KEY
+from holdfast_node.requests.arrivals import Arrivals
 from holdfast_node.requests.call import Code
-from holdfast_node.rpc.cache.call_writes import CallWrites
 
 from bench import raw_http2 as h2
 from bench.raw_http2 import call_block, frame, get_of, message
@@ -553,9 +553,9 @@ async def test_requests_share_a_budget_and_old_ones_give_way(node, monkeypatch, 
 @beside_another_caller
 async def test_a_request_is_counted_as_long_as_its_handler_has_it(node, monkeypatch):
     """A reset does not free it earlier, and a response that is not taken does not keep it longer."""
-    counted, flush = [], CallWrites._admit_all
+    counted, flush = [], Arrivals._admit
     monkeypatch.setattr(
-        CallWrites, "_admit_all", lambda self: (counted.append(node.port.received.bytes), flush(self))
+        Arrivals, "_admit", lambda *given: (counted.append(node.port.received.bytes), flush(*given))
     )
     client, body = await node.connect(h2.preface(window=0)), put_of(8000)
     client.send(h2.headers(1, call_block(PUT)), h2.data(1, body), h2.reset(1))

@@ -5,9 +5,6 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 
 GATEWAY = "holdfast_node.requests.gateway"
-BATCHES = "holdfast_node.requests.batches"
-WRITES = "holdfast_node.rpc.cache.call_writes"
-ATTEMPTS = "holdfast_node.rpc.cache.write_attempts"
 RETRY = "def _retry(self, request: Request) -> None:\n"
 
 BATCH_BUGS = (
@@ -20,7 +17,7 @@ BATCH_BUGS = (
             Edit(
                 GATEWAY,
                 RETRY,
-                RETRY + "        request.asked = request.asked._replace(session=random.randbytes(16))\n",
+                RETRY + "        request.asked = replace(request.asked, session=random.randbytes(16))\n",
             ),
         ),
     ),
@@ -36,78 +33,62 @@ BATCH_BUGS = (
         what="calls of different users share a batch, which runs with the rights of the first",
         rule="Rights",
         shown_by="two users with different rights call in one turn of the event loop",
-        edits=(Edit(BATCHES, "consumer, who", "consumer, not who"),),
+        edits=(
+            Edit("holdfast_node.requests.arrivals", "call.caller.batch_key", "len(call.caller.batch_key)"),
+        ),
     ),
     Bug(
-        name="hand-over-loses-identity",
-        what="a write whose link is lost starts again on the general path, as a new write",
+        name="write-counts-as-unsent",
+        what="a batch of writes does not note that it has been sent",
         rule="Exactly once",
-        shown_by="a write of the short path is applied, and its answer is lost",
+        shown_by="a write is applied, and its deadline passes before its answer",
         edits=(
             Edit(
-                ATTEMPTS,
-                "        self._hand_over_all(batch)\n        self._gateway.on_lost",
-                "        for write in batch.writes.values():\n"
-                "            self._release(batch.attempt, [write])\n"
-                "            write.pass_on()\n"
-                "        batch.writes = {}\n"
-                "        self._gateway.on_lost",
+                "holdfast_node.requests.request",
+                "        self.is_started = True",
+                "        self.is_started = not self.has_writes",
             ),
         ),
     ),
     Bug(
-        name="short-write-counts-as-unsent",
-        what="a batch of the short path does not note that it has been sent",
-        rule="Exactly once",
-        shown_by="a write is applied, and its deadline passes before its answer",
-        edits=(Edit(ATTEMPTS, "self.is_started = True", "self.is_started = not self.writes"),),
-    ),
-    Bug(
-        name="short-write-has-no-deadline",
-        what="a write of the short path waits for its answer beyond its deadline",
+        name="request-has-no-deadline",
+        what="a request waits for its answer beyond its deadline",
         rule="Deadlines",
         shown_by="a link is slower than a call's deadline",
         edits=(
-            Edit(ATTEMPTS, "self._under_way.add(attempt)", "self._under_way.discard(attempt)  # never added"),
-            Edit(ATTEMPTS, "if now >= self.attempt.deadline or ", "if now < 0 or "),
+            Edit(
+                "holdfast_node.requests.arrivals",
+                "self._deadlines.add(cohort)",
+                "self._deadlines.discard(cohort)  # never added",
+            ),
         ),
     ),
     Bug(
-        name="short-write-ignores-error",
-        what="the short path answers a result with an error as a success",
+        name="write-ignores-error",
+        what="the gateway answers a result with an error as a success",
         rule="Exactly once",
         shown_by="a condition fails, or a shard refuses a write",
         edits=(
-            Edit(ATTEMPTS, 'is_slow or result.HasField("error")', 'is_slow and result.HasField("error")'),
+            Edit(
+                GATEWAY,
+                "isinstance(result, OpResult) and not result.error and",
+                "isinstance(result, OpResult) and result.error >= 0 and",
+            ),
         ),
-    ),
-    Bug(
-        name="writes-mix-callers",
-        what="writes of different users share a group, with the rights of the first",
-        rule="Rights",
-        shown_by="a user puts a forbidden key in the same turn as a user who may",
-        edits=(Edit(WRITES, "hurry, call.caller.claim", "hurry, call.caller.is_local"),),
     ),
 )
 
 UNARY_WRITE_BUGS = (
     Bug(
-        name="short-write-after-pause",
-        what="the short path sends a write with an idempotency key that may have waited through a pause",
+        name="write-after-pause",
+        what="the gateway sends a write with an idempotency key that may have waited through a pause",
         rule="Exactly once",
         shown_by="a node is suspended with a request in its socket, until the key's record may have expired",
-        edits=(Edit(ATTEMPTS, "if may_be_old or ", "if may_be_old and "),),
-    ),
-    Bug(
-        name="short-put-has-other-bytes",
-        what="the short path encodes a put's options before its value, so a repeat looks like another write",
-        rule="Exactly once",
-        shown_by="a put with a time to live is repeated on the general path",
         edits=(
             Edit(
-                "holdfast_node.rpc.cache.unary_writes",
-                "_VALUE_TAG + VARINTS[len(value)] + value + options",
-                "options + _VALUE_TAG + VARINTS[len(value)] + value",
+                "holdfast_node.requests.identities",
+                "call.metadata.may_be_old()",
+                "(False and call.metadata.may_be_old())",
             ),
         ),
     ),
@@ -116,7 +97,7 @@ UNARY_WRITE_BUGS = (
         what="a repeat takes the place of its first call in a batch, which then gets no answer",
         rule="Deadlines",
         shown_by="two calls with one idempotency key reach a node in one turn",
-        edits=(Edit(ATTEMPTS, "if write.sequence in by_sequence:", "if write in by_sequence.values():"),),
+        edits=(Edit(GATEWAY, "sequence in batch.requests", "(False and sequence in batch.requests)"),),
     ),
 )
 """These need idempotency keys, which virtual/test_unary_writes.py sends."""

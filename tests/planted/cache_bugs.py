@@ -34,7 +34,7 @@ CACHE_BUGS = (
                 "    known = session.answer(head, space.stamp_ms) if isinstance(head, Op) else None\n"
                 "    if known is not None:\n"
                 "        return [known] * len(ops)\n"
-                "    first = [_apply_once(space, sessions, session, op) for op in ops[:1]]\n"
+                "    first = _apply_in_order(space, sessions, session, ops[:1])\n"
                 "    return first + [_apply_without_session(space, op) for op in ops[1:]]\n",
             ),
         ),

@@ -13,10 +13,7 @@ IDEMPOTENCY_BUGS = (
         "The record of an idempotency key ends at the not_after of its attempt, like that of a request id.",
         _SOURCE,
         "A repeat comes after the time of the attempt that took effect.",
-        (
-            Edit(_OPERATIONS, "until, idempotent_check(", "op.not_after, idempotent_check("),
-            Edit("holdfast_node.cache.short_puts", "not_after), latest_ms, ", "not_after), not_after, "),
-        ),
+        (Edit(_OPERATIONS, "changed = until,", "changed = op.not_after,"),),
     ),
     Bug(
         "key-reuse-unnoticed",
@@ -26,8 +23,8 @@ IDEMPOTENCY_BUGS = (
         (
             Edit(
                 _OPERATIONS,
-                'data.replace(_NOT_AFTER_TAG + varint(not_after), b"", 1)',
-                "data.partition(_NOT_AFTER_TAG + varint(not_after))[0]",
+                'data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1)',
+                "data.partition(_NOT_AFTER_TAG + varint(op.not_after))[0]",
             ),
         ),
     ),

@@ -55,8 +55,8 @@ READ_BUGS = (
         (
             Edit(
                 "holdfast_node.shard.reads",
-                "        elif level is Level.SESSION and token is not None:\n",
-                "        elif level is Level.SESSION and token is not None and group.is_leader:\n",
+                "_ANY or read.token is None:",
+                "_ANY or read.token is None or not group.is_leader:",
             ),
         ),
     ),
@@ -78,12 +78,6 @@ READ_BUGS = (
         "A read is served before the writes that precede it in its frame.",
         "docs/design/state-machine.md#exactly-once",
         "No fault is needed: a frame writes a key and then reads it.",
-        (
-            Edit(
-                "holdfast_node.shard.reads",
-                "        if after is None or after.settled:\n",
-                "        if after is not None or read.after is None:\n",
-            ),
-        ),
+        (Edit("holdfast_node.shard.reads", "not read.after.settled", "(False and not read.after.settled)"),),
     ),
 )

@@ -28,17 +28,14 @@ RESHAPE_BUGS = (
         (
             Edit(
                 "holdfast_node.shard.reads",
-                "        moved = self._shard.moved\n"
-                "        if moved is not None and level is not Level.ANY:\n",
-                "        moved = self._shard.moved\n"
-                "        if moved is not None and level is Level.SESSION:\n",
+                "elif shard.moved is not None and read.level is not _ANY",
+                "elif shard.moved is not None and read.level is _SESSION",
             ),
             Edit(
                 "holdfast_node.shard.reads",
-                "        if moved is not None and read.level is not Level.ANY:\n",
-                "        if moved is not None and read.level is Level.SESSION:\n",
+                "        if shard.moved is not None and read.level is not _ANY",
+                "        if shard.moved is not None and read.level is _SESSION",
             ),
-            Edit("holdfast_node.shard.gets", " or shard.moved is not None", " or shard.moved is False"),
         ),
     ),
     Bug(

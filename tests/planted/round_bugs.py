@@ -7,7 +7,7 @@ from tests.planted.planting import Bug, Edit
 READS = "docs/design/replication.md#reads"
 ROUNDS, BARRIERS = "holdfast_raft.consensus.reads.read_index", "holdfast_raft.consensus.reads.barriers"
 REPLICAS = "holdfast_raft.node.replicas"
-SHORT_PATH, GENERAL_PATH = "holdfast_node.shard.gets", "holdfast_node.shard.reads"
+SHARD_READS = "holdfast_node.shard.reads"
 
 AT_ONCE = "            return engine.commit_index\n"
 """The leader takes a follower's request as its confirmation."""
@@ -114,18 +114,17 @@ ROUND_BUGS = (
         (Edit(ROUNDS, "member.index = engine.commit_index", "member.index = engine.applied_index"),),
     ),
     Bug(
-        "get-before-apply",
-        "The short path takes the values although the index of its round is not applied.",
-        READS,
-        BEHIND,
-        (Edit(SHORT_PATH, "outcome if type(outcome) is int", "0 if type(outcome) is int"),),
-    ),
-    Bug(
         "read-before-apply",
-        "The general path does not wait until the index of its round is applied.",
+        "A read does not wait until the index of its round is applied.",
         READS,
         BEHIND,
-        (Edit(GENERAL_PATH, "if self._group.applied_index >= outcome:", "if True:"),),
+        (
+            Edit(
+                SHARD_READS,
+                "owner._group.applied_index < index",
+                "(False and owner._group.applied_index < index)",
+            ),
+        ),
     ),
     Bug(
         "index-commits-unmatched",
@@ -145,7 +144,7 @@ ROUND_BUGS = (
         "A follower that cannot prove a read in time serves it, instead of naming the leader.",
         READS,
         "A follower hears its leader late, while writes are acknowledged.",
-        (Edit(GENERAL_PATH, "self.refuse(read, not_leader(", "self._ready(read) and (not_leader("),),
+        (Edit(SHARD_READS, "self.refuse(read, not_leader(", "self._ready(read) and (not_leader("),),
     ),
     Bug(
         "request-of-any-term",

@@ -59,13 +59,6 @@ TIME_BUGS = (
         (Edit("holdfast_node.shard.reads", "if earliest_ms <= due_ms and", "if False and"),),
     ),
     Bug(
-        "late-on-short-path",
-        "The short path returns a key whose time is over, and does not leave it to the general one.",
-        _SOURCE,
-        "A majority confirms the leader, but the entry that expires the key waits for slow disks.",
-        (Edit("holdfast_node.shard.gets", "elif deadline_ms <= due_ms:", "elif False:"),),
-    ),
-    Bug(
         "late-behind-other-keys",
         "A read returns a key until an entry has removed it, although a stamp has passed its deadline.",
         _SOURCE,

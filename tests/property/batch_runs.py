@@ -83,7 +83,7 @@ class Generator:
         self._named: list[Asked] = []
 
     def round(self, size: int) -> list[list[Asked]]:
-        """The operations of each call. Some rounds are mostly plain gets or puts, for the short paths."""
+        """The operations of each call. Some rounds are mostly plain gets or puts, which share batches."""
         rng = self._rng
         crowd, timeout_s = rng.choice([None, "get", "put", "put", "put"]), rng.choice(TIMEOUTS_S)
         shard, has_names = rng.randrange(2), rng.random() < 0.25

@@ -15,12 +15,10 @@ from tests.property.batch_runs import SEEDS, run
 FINDINGS = {
     "batch-loses-identity": "no order explains the calls",
     "batch-forgets-doubt": "no order explains the calls",
-    "batch-mixes-callers": "denied in spite of its rights",
-    "hand-over-loses-identity": "no order explains the calls",
-    "short-write-counts-as-unsent": "no order explains the calls",
-    "short-write-has-no-deadline": "no answer in time",
-    "short-write-ignores-error": "another's token",
-    "writes-mix-callers": "not denied",
+    "batch-mixes-callers": "not denied",
+    "write-counts-as-unsent": "no order explains the calls",
+    "request-has-no-deadline": "no answer in time",
+    "write-ignores-error": "no order explains the calls",
 }
 
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from google.protobuf.message import DecodeError as WireError
+from holdfast.errors import HoldfastError
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
-from holdfast_node.cache.encoding.operations import decode_operation, decode_operations
-from holdfast_node.cache.encoding.plain import decode_put, op_of
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.encoding.plain import decode_plain
 from holdfast_node.cache.op import Op
+from holdfast_node.rpc.cache import unary
 from holdfast_node.v1 import command_pb2 as stored
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -83,12 +84,7 @@ def outcome(data: bytes, units: Units | None) -> Op | tuple[str, str]:
 @example(data=pb.Operation(sequence=1, key=b"k", get=pb.Get()).SerializeToString(), units=None)
 @given(wires, UNITS)
 def test_both_ways_decode_an_operation_alike(data: bytes, units: Units | None) -> None:
-    """Together with its frame the short way is tried, alone it is not."""
-    try:
-        message = pb.Operation.FromString(data)
-    except WireError:
-        return
-    short = decode_operations([message], [data], units)[0]
+    short = decoding.decode(data, units)
 
     alone = outcome(data, units)
 
@@ -106,10 +102,8 @@ def test_plain_puts_and_gets_take_the_short_way(value: bytes, key: bytes) -> Non
     get = pb.Operation(sequence=300, key=key, get=pb.Get())
     session = pb.Operation(sequence=300, key=key, get=pb.Get(level=2))
 
-    for message in (put, expiring):
-        assert decode_put(message.SerializeToString(), None) is not None
-    for message in (get, session):
-        assert decoding._plain_get(message, message.SerializeToString(), None) is not None
+    for message in (put, expiring, get, session):
+        assert decode_plain(message.SerializeToString(), None) is not None
 
 
 def damaged(data: bytes) -> Iterator[bytes]:
@@ -127,10 +121,35 @@ def test_a_damaged_put_is_decoded_as_by_protobuf_or_left_to_it(ttl_ms: int) -> N
         sequence=300, key=b"key", not_after_ms=1 << 40, put={"value": b"v\x10\x20", "ttl_ms": ttl_ms}
     )
 
-    decoded = {data: op for data in damaged(put.SerializeToString()) if (op := decode_put(data, None))}
+    decoded = {data: op for data in damaged(put.SerializeToString()) if (op := decode_plain(data, None))}
 
     assert len(decoded) > 20
     assert decoded == {data: outcome(data, None) for data in decoded}
+
+
+@pytest.mark.parametrize("get", [{}, {"level": 3, "bound_ms": 300, "or_linearizable": True}])
+def test_a_damaged_get_is_decoded_as_by_protobuf_or_left_to_it(get) -> None:
+    whole = pb.Operation(sequence=300, key=b"key", get=get).SerializeToString()
+
+    decoded = {data: op for data in damaged(whole) if (op := decode_plain(data, None))}
+
+    assert len(decoded) > 20
+    assert decoded == {data: outcome(data, None) for data in decoded}
+
+
+@pytest.mark.parametrize("key", [{"key": b"key"}, {"namespace": "fleet", "key_text": "key"}])
+def test_a_damaged_get_request_is_decoded_as_by_protobuf(key) -> None:
+    def meaning(decode, data):
+        try:
+            asked, wants_text, key = decode(data)
+        except HoldfastError as refusal:
+            return refusal.reason, refusal.field
+        return asked.namespace, asked.get_fields, asked.token, wants_text, key
+
+    whole = pb.GetRequest(key=key, get={"level": 4}, text=True).SerializeToString()
+
+    for data in (*damaged(whole), whole + pb.GetRequest(key={"key": b"x"}).SerializeToString()):
+        assert meaning(unary.get_of, data) == meaning(unary._parse_get, data), data
 
 
 def test_a_put_beyond_the_largest_value_is_left_to_the_general_way() -> None:
@@ -139,8 +158,8 @@ def test_a_put_beyond_the_largest_value_is_left_to_the_general_way() -> None:
             sequence=1, key=b"k", not_after_ms=1, put={"value": bytes(size_bytes)}
         ).SerializeToString()
 
-    assert decode_put(put_of(limits.VALUE_BYTES_MAX), None) is not None
-    assert decode_put(put_of(limits.VALUE_BYTES_MAX + 1), None) is None
+    assert decode_plain(put_of(limits.VALUE_BYTES_MAX), None) is not None
+    assert decode_plain(put_of(limits.VALUE_BYTES_MAX + 1), None) is None
 
 
 runs = st.builds(
@@ -167,33 +186,3 @@ def test_a_batch_has_the_bytes_that_protobuf_gives_it_and_is_read_back(runs, uni
 
     assert entry[HEAD_BYTES:] == message.SerializeToString()
     assert commands.decode_entry(entry) == commands.Entry(commands.BATCH, 7, runs, units, victims)
-
-
-@pytest.mark.parametrize("units", [None, Units(0, b"/", hashed=True), Units(1, b"\x12", hashed=True)])
-def test_a_damaged_entry_of_puts_is_read_as_by_protobuf_or_left_to_it(units: Units | None) -> None:
-    def generally(entry: bytes) -> tuple[int, list[object]]:
-        batch = commands.decode_entry(entry)
-        assert (batch.kind, batch.victims) == (commands.BATCH, None)
-        return batch.stamp_ms, [
-            (
-                run.session,
-                run.answered_below,
-                run.author,
-                [outcome(data, batch.units) for data in run.operations],
-            )
-            for run in batch.runs
-        ]
-
-    puts = [
-        pb.Operation(sequence=300, key=b"key", not_after_ms=9, put=put).SerializeToString()
-        for put in ({"value": b"\x1a\x01x", "ttl_ms": 10}, {"value": b"v" * 130})
-    ]
-    runs = [commands.Run(b"s" * 16, 300, puts), commands.Run(b"\n" * 16, 0, puts[:1])]
-    whole = commands.encode_batch(7, runs, units)
-
-    read = {entry: batch for entry in (whole, *damaged(whole)) if (batch := commands.decode_puts(entry))}
-
-    assert whole in read
-    for entry, batch in read.items():
-        found = [(session, below, "", list(map(op_of, rows))) for session, below, rows in batch.runs]
-        assert (batch.stamp_ms, found) == generally(entry)

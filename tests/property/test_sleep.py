@@ -143,7 +143,7 @@ def test_a_sleeping_leader_steps_down_when_the_last_follower_of_its_majority_fal
 
 
 class Reads(NamedTuple):
-    """As the gets of the short path, which join a round without waking their group."""
+    """As the reads of a shard, which join a round without waking their group."""
 
     deadline: float
     done: Callable[[object], None]

@@ -19,12 +19,10 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.results import OpResult
-from holdfast_node.shard.gets import How
-from holdfast_node.shard.reads import ReadAnswer
 
 from tests.property.cache_model import decode
+from tests.shard_reads import ReadAnswer, read_at
 from tests.sim.book import WALL_MS
-from tests.sim.gets import Paths
 from tests.sim.violation import ANSWERED, CallerFails, Violation
 
 if TYPE_CHECKING:
@@ -126,7 +124,6 @@ class Client:
         self._oracle = cluster.oracle
         self.number = number
         self._rng = random.Random(f"{seed}/client {number}")
-        self.paths = Paths(random.Random(f"{seed}/paths {number}"))
         self._workload = workload
         self._groups = tuple(cluster.groups)
         self._life = 0
@@ -480,8 +477,7 @@ class Client:
 
         seconds = self._rng.choice((0.1, 0.4, 1.0))
         done = Request(self._cluster, node, where, seconds, check_answer)
-        how = How(level, bound_ms, or_linearizable, token)
-        self.paths.read(shard, how, ops, node.monotonic() + seconds, done, after)
+        read_at(shard, level, bound_ms, or_linearizable, ops, token, node.monotonic() + seconds, done, after)
 
 
 def _delete_range(prefix: bytes) -> pb.Operation:

@@ -20,6 +20,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.results import ChangePage, OpResult
 
 from tests.property.cache_model import decode
+from tests.shard_reads import read_at
 from tests.sim.book import WALL_MS
 from tests.sim.clients import DELAY, KEYS, Request
 from tests.sim.core_cluster import NAMESPACE
@@ -96,7 +97,7 @@ class Caller(Roamer):
             if op.is_write:
                 shard.write(b"", 0, [data], [op], node.monotonic() + seconds, done)
             else:
-                shard.read(Level.LINEARIZABLE, 0, False, [op], None, node.monotonic() + seconds, done)
+                read_at(shard, Level.LINEARIZABLE, 0, False, [op], None, node.monotonic() + seconds, done)
 
         self._at_node(self._node_for(entry, leader=op.is_write or self._rng.random() < 0.5), deliver)
         self._later(seconds, lambda: ended(None))

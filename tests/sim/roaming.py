@@ -19,11 +19,10 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import PAGED_KINDS, Op
 from holdfast_node.cache.results import OpResult
-from holdfast_node.shard.gets import How
-from holdfast_node.shard.reads import ReadAnswer
 from holdfast_node.shard.shard import Shard
 
 from tests.property.cache_model import decode
+from tests.shard_reads import ReadAnswer, read_at
 from tests.sim import violation as rule
 from tests.sim.book import WALL_MS
 from tests.sim.clients import DELAY, KEYS, Client, FrameIndexes, Pending, Request, _get
@@ -340,8 +339,7 @@ class Roamer(Client):
 
         seconds = self._rng.choice((0.1, 0.4, 1.0))
         done = Request(self._cluster, node, where, seconds, check_answer)
-        how = How(level, bound_ms, or_linearizable, token)
-        self.paths.read(shard, how, ops, node.monotonic() + seconds, done, after)
+        read_at(shard, level, bound_ms, or_linearizable, ops, token, node.monotonic() + seconds, done, after)
 
     def _check(
         self, where: str, op: Op, point: Point, least: Point, token: Token, bounds: Sequence[int]

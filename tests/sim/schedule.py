@@ -329,7 +329,6 @@ class Schedule:
         counts["ends of keys judged"] = sum(book.lifetimes.judged for book in oracle.books.values())
         counts["keys evicted"] = sum(book.evicted for book in oracle.books.values())
         for client in self.clients:
-            counts["reads on the short path"] += client.paths.short
             counts.update({f"reads {level.lower()}": n for level, n in client.read.items()})
             counts.update({f"writes {outcome}": n for outcome, n in client.outcomes.items()})
         return report

@@ -10,8 +10,7 @@ import random
 from typing import Any
 
 import pytest
-from holdfast_node.shard.reads import EVERYTHING, Read
-from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.reads import Read, Reads
 
 from tests.sim.plan import make_plan
 from tests.sim.reshape_schedule import schedule_of
@@ -28,23 +27,23 @@ def test_values_that_are_taken_late_are_as_new_as_requested(
 ) -> None:
     """Each answer names the state that it comes from, and fulfils the promise of its read level."""
     plan = make_plan(seed, profile, None)
-    schedule, rng, at_once, taken = schedule_of(plan), random.Random(seed), Shard.read, 0
+    schedule, rng, at_once, taken = schedule_of(plan), random.Random(seed), Reads.start, 0
 
-    def read(shard: Shard, *asked: Any) -> None:
-        level, bound_ms, or_linearizable, ops, token, deadline, done, *after = asked
-        world = schedule.cluster.world
+    def start(reads: Reads, read: Read, *more: Any) -> None:
+        world, take = schedule.cluster.world, read.on_settled
 
-        def take(ready: Read) -> None:
+        def later(_: Read) -> None:
             nonlocal taken
-            taken += 1
-            done(ready.take(EVERYTHING))
+            if read.outcome is None and read.ops:
+                taken += 1
+                world.at(world.now + rng.choice(LATER), lambda: take(read), read.shard.node)
+            else:
+                take(read)
 
-        def later(ready: Read) -> None:
-            world.at(world.now + rng.choice(LATER), lambda: take(ready), shard.node)
+        read.on_settled = later
+        at_once(reads, read, *more)
 
-        at_once(shard, level, bound_ms, or_linearizable, ops, token, deadline, done, *after, ready=later)
-
-    monkeypatch.setattr(Shard, "read", read)
+    monkeypatch.setattr(Reads, "start", start)
     schedule.run()
 
     assert taken > 10

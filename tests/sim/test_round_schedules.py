@@ -18,7 +18,6 @@ def test_no_schedule_breaks_a_rule() -> None:
     assert not total.failures, total.failures
     assert not total.void
     assert not total.counts["reads by a lease"]
-    assert total.counts["reads on the short path"] > SEEDS
     assert total.counts["barriers checked"] > 0
     assert total.counts["checks of deposed leaders"] > SEEDS
 

@@ -50,7 +50,6 @@ def test_everything_that_the_rules_check_occurs(total: Result) -> None:
         "reads linearizable", "reads session", "reads bounded", "reads any", "keys expired", "keys evicted",
         "snapshots taken", "snapshots installed", "leader changes", "messages lost", "messages coalesced",
         "messages split", "writes unknown", "writes CONDITION_FAILED", "ages checked", "ages checked asleep",
-        "reads on the short path",
     ):  # fmt: skip
         assert total.counts[what] > 0, what
     assert {kind.split()[1] for kind in total.kinds} == {"1", "3", "5"}

@@ -97,7 +97,7 @@ async def test_a_learned_address_that_rejects_the_client_is_only_unreachable(clu
     other, welcome = await second_cluster(cluster, OTHER), CacheStream._welcome
 
     def only_ours(stream):
-        if stream._context.cluster_id == OTHER:
+        if stream.context.cluster_id == OTHER:
             raise error(Reason.UNAUTHENTICATED, "the token is not known")
         return welcome(stream)
 

@@ -1,13 +1,12 @@
-"""Gets give the same on the short path and on the general one. HOLDFAST_TEST_SEED chooses other requests."""
+"""Gets give what was written, alone and in batches. HOLDFAST_TEST_SEED chooses other requests."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 from collections import Counter
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from functools import partial
-from itertools import product
 from unittest.mock import patch
 
 import grpc
@@ -20,14 +19,8 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
-from holdfast_node.cache.encoding.operations import decode_each
-from holdfast_node.cache.op import row_count
 from holdfast_node.quotas.tenants.rates import Bucket
-from holdfast_node.rpc.cache.call_gets import CallGets
-from holdfast_node.rpc.cache.frame_gets import FrameGets, Sorted
-from holdfast_node.shard.gets import Gets, Miss
 from holdfast_node.shard.reads import PATIENCE_S_MAX
-from holdfast_node.shard.shard import Shard
 from holdfast_node.v1.frame_pb2 import RawStreamRequest
 from holdfast_raft.consensus.reads.read_index import ReadRounds
 
@@ -69,48 +62,6 @@ CALLS = {"Get": 40, "GetMany": 4, "Stream": 8}
 """In one comparison, for each namespace."""
 
 
-# ---- the paths ----
-
-
-@contextmanager
-def general_path():
-    """No part of the short path looks at a get."""
-
-    def unsorted(gets, frame, operations):
-        return Sorted(
-            [*operations], decode_each(operations, gets._context.routing.hashed_by(frame.namespace))
-        )
-
-    with (
-        patch.object(CallGets, "add", lambda gets, _, get: gets._pass_on(get)),
-        patch.object(FrameGets, "sort", unsorted),
-    ):
-        yield
-
-
-def failing_short_path():
-    """It passes every get on, after the wait for its proof."""
-    return patch.object(Gets, "take", lambda *_: Miss.OTHER)
-
-
-@contextmanager
-def counted_paths():
-    """Counts the keys that the shards have served on the short path, or received on the general one."""
-    counts, take, read = Counter(), Gets.take, Shard.read
-
-    def taking(gets, *arguments):
-        miss = take(gets, *arguments)
-        counts["short"] += 0 if miss else len(gets.places)
-        return miss
-
-    def reading(shard, level, bound_ms, or_linearizable, ops, *more):
-        counts["general"] += row_count(ops)
-        read(shard, level, bound_ms, or_linearizable, ops, *more)
-
-    with patch.object(Gets, "take", taking), patch.object(Shard, "read", reading):
-        yield counts
-
-
 # ---- requests ----
 
 
@@ -139,7 +90,7 @@ class Requests:
         return [first.encode(), *(self._rng.choice((first, self._name())).encode() for _ in range(3))]
 
     def _encoded(self, message):
-        """The damage is near an end, where the short path reads tags and lengths."""
+        """The damage is near an end, where the node reads tags and lengths."""
         rng, data = self._rng, bytearray(message.SerializeToString())
         if self._is_rare():
             data[rng.randrange(-3, 4)] = rng.choice((0, 1, 0x0A, 0x12, 0x1A, 0x42, 0x80, 0xFF))
@@ -239,13 +190,14 @@ async def outcomes_of_frame(stubs, frame, metadata):
 
 
 class Comparison:
-    """Makes the same calls on each path. contexts: of all nodes."""
+    """Makes the same calls all at once, and then one by one. contexts: of all nodes."""
 
     def __init__(self, cluster, contexts):
         self._cluster = cluster
         self._contexts = contexts
         self._rng = random.Random(SEED)
         self._tokens = {}
+        self._values = {}
 
     async def fill(self, namespace):
         """Afterwards every replica has all values, and knows its age."""
@@ -258,6 +210,7 @@ class Comparison:
         rows.append({"key_text": "a-large", "put": {"value": bytes(limits.SHARED_RESPONSE_BYTES)}})
         written = await stub.PutMany(pb.PutManyRequest(namespace=namespace, rows=rows))
         assert not written.failed
+        self._values |= {(namespace, row["key_text"].encode()): row["put"]["value"] for row in rows}
         self._tokens[namespace] = written.header.token
         await asyncio.sleep(HEARD_S)
 
@@ -306,16 +259,23 @@ class Comparison:
     async def check(self, *namespaces, metadata=()):
         """Returns the outcomes."""
         calls = [call for namespace in namespaces for call in self._calls(namespace, metadata)]
-        with counted_paths() as counts:
-            short = await self._outcomes(calls, namespaces)
-        assert counts["short"] > max(20, 4 * counts["general"]), counts
-        for path in (general_path, failing_short_path):
-            with path(), counted_paths() as counts:
-                other = await self._outcomes(calls, namespaces)
-            assert not counts["short"]
-            for call, on_short, on_other in zip([*calls, "metrics"], short, other, strict=True):
-                assert on_short == on_other, f"{path.__name__} differs in {call}"
-        return short
+        *together, counts = await self._outcomes(calls, namespaces)
+        before = self._hits_and_misses(namespaces)
+        for call, outcome in zip(calls, together, strict=True):
+            assert await call() == outcome, call
+            if isinstance(outcome, pb.GetResponse):
+                self._check_value(pb.GetRequest.FromString(call.args[1]).key, outcome)
+        assert self._hits_and_misses(namespaces) - before == counts
+        assert counts["hits"] > 20
+        return together
+
+    def _check_value(self, name, response):
+        key = name.key or name.key_text.encode()
+        written = self._values.get((name.namespace or "default", key))
+        if response.found:
+            assert (response.item.key, response.item.value) == (key, written)
+        else:
+            assert written is None or name.namespace == "full"
 
 
 async def _unary(send, request, metadata):
@@ -339,7 +299,7 @@ async def reader_of(cluster, prefixes):
 
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster(4, splits=["m"])
-async def test_both_paths_give_the_same_and_the_short_one_serves_most_gets(cluster, contexts):
+async def test_gets_give_the_written_values_alone_and_in_batches(cluster, contexts):
     """With four nodes, each shard has one that forwards. One cluster serves all settings, to save time."""
     comparison = Comparison(cluster, contexts)
     await comparison.fill("default")
@@ -410,8 +370,8 @@ async def test_a_follower_that_is_behind_passes_a_call_to_the_leader_and_names_i
     await asyncio.sleep(HEARD_S)
     assert (await stubs.get("k")).header.node == follower
 
-    for path, is_silent in product((nullcontext, general_path), (False, True)):
-        with path(), behind(follower, is_silent=is_silent):
+    for is_silent in (False, True):
+        with behind(follower, is_silent=is_silent):
             with within_patience():
                 response = await stubs.get("k")
             with within_patience():
@@ -430,14 +390,12 @@ async def test_a_session_read_without_a_token_is_linearizable_on_a_stream(cluste
     await stubs.put("k", "v")
     await asyncio.sleep(HEARD_S)
 
-    for path in (nullcontext, general_path, failing_short_path):
-        with path():
-            (served,) = await answers_to(stubs, frame_at(Level.SESSION))
-            with behind(follower, is_silent=False):
-                (refused,) = await answers_to(stubs, frame_at(Level.SESSION))
+    (served,) = await answers_to(stubs, frame_at(Level.SESSION))
+    with behind(follower, is_silent=False):
+        (refused,) = await answers_to(stubs, frame_at(Level.SESSION))
 
-        assert (served.results[0].value, served.level) == (b"v", Level.LINEARIZABLE)
-        assert refused.results[0].error.reason == Reason.NOT_LEADER
+    assert (served.results[0].value, served.level) == (b"v", Level.LINEARIZABLE)
+    assert refused.results[0].error.reason == Reason.NOT_LEADER
 
 
 # ---- rate limits ----
@@ -445,7 +403,7 @@ async def test_a_session_read_without_a_token_is_linearizable_on_a_stream(cluste
 
 @contextmanager
 def charged_operations():
-    """Collects what the nodes take from a limit on operations, and what they return to it."""
+    """Collects what the nodes take from a limit on operations."""
     amounts, take = [], Bucket.take
 
     def taking(bucket, amount, now):
@@ -479,8 +437,7 @@ async def test_a_get_that_a_follower_passes_to_the_leader_counts_once_against_a_
 
 
 @with_cluster()
-async def test_rows_that_the_answer_of_another_node_lacks_count_once_against_a_rate_limit(cluster):
-    """That answer ends with the value that reaches 1 MiB. The other rows take the general path."""
+async def test_rows_that_another_node_answers_in_several_responses_count_once_against_a_rate_limit(cluster):
     stubs = cluster.stubs(await beside_limited_shard(cluster, replicas=1))
     keys = [b"k%d" % n for n in range(12)]
     for key in keys:

@@ -1,4 +1,4 @@
-"""Plain puts over a stream: the short path gives the outcomes of the general one, also under faults."""
+"""Puts over a stream: their order and their outcomes, also under faults."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from holdfast._shared import system
 from holdfast.errors import Reason
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.rpc.cache import short_answers
-from holdfast_node.shard.puts import PutQueue
+from holdfast_node.shard.writes import Writes
 
 from tests.planted.put_bugs import PUT_QUEUE_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
@@ -66,16 +65,16 @@ def put(key, value=b"1"):
     return {"key": key, "put": {"value": value}}
 
 
-def short_entries():
-    """Counts the entries that the short path proposes."""
-    return patch.object(PutQueue, "_propose_entry", autospec=True, side_effect=PutQueue._propose_entry)
+def proposed_entries():
+    """Counts the entries that are proposed for writes."""
+    return patch.object(Writes, "_propose", autospec=True, side_effect=Writes._propose)
 
 
 async def settled_stream(cluster):
     """A stream to the leader of the first shard, whose own tasks have nothing left to do."""
     await cluster.lead(1, FIRST_GROUP)
     stream = await Stream.open(cluster, 1)
-    with short_entries() as proposed:
+    with proposed_entries() as proposed:
         while not proposed.called:
             await stream.ask(put(b"first"))
     return stream
@@ -89,7 +88,7 @@ async def hold_nothing(contexts):
 
 
 @with_cluster(splits=["m"])
-async def test_both_paths_answer_a_frame_of_puts_alike(cluster):
+async def test_a_repeated_frame_of_puts_gets_the_same_answer(cluster):
     """The second answer is to a repeat of the first's writes, so only its index and its time are newer."""
     (before,) = await (await settled_stream(cluster)).ask(put(b"first"))
     call = cluster.stubs(1).cache.Stream()
@@ -100,29 +99,28 @@ async def test_both_paths_answer_a_frame_of_puts_alike(cluster):
         for sequence in (1, 300, 1 << 62)
     ]
 
-    with patch.object(short_answers, "written_field", wraps=short_answers.written_field) as encode:
-        await call.write(pb.StreamRequest(operations=puts, tag=700))
-        (short,) = (await call.read()).answers
-        await call.write(pb.StreamRequest(operations=puts, tag=700))
-        (general,) = (await call.read()).answers
+    await call.write(pb.StreamRequest(operations=puts, tag=700))
+    (first,) = (await call.read()).answers
+    await call.write(pb.StreamRequest(operations=puts, tag=700))
+    (repeated,) = (await call.read()).answers
 
-    assert encode.call_count == 1
-    assert [result.revision - before.revision for result in short.results] == [1, 2, 3]
-    assert short.token.index == short.applied_index < general.applied_index
-    assert 0 <= general.stamp_ms - short.stamp_ms < 1000
-    short.token.index = short.applied_index = general.applied_index
-    short.stamp_ms = general.stamp_ms
-    assert short == general
+    assert ([result.sequence for result in first.results], first.tag) == ([1, 300, 1 << 62], 700)
+    assert [result.revision - before.revision for result in first.results] == [1, 2, 3]
+    assert first.token.index == first.applied_index < repeated.applied_index
+    assert 0 <= repeated.stamp_ms - first.stamp_ms < 1000
+    first.token.index = first.applied_index = repeated.applied_index
+    first.stamp_ms = repeated.stamp_ms
+    assert first == repeated
 
 
 @with_cluster()
-async def test_writes_take_effect_in_the_order_in_which_they_arrive_on_either_path(cluster, contexts):
+async def test_writes_take_effect_in_the_order_in_which_they_arrive(cluster, contexts):
     """A get sees the writes before it in its frame."""
     stream, rng = await settled_stream(cluster), random.Random(SEED)
     kinds = [*[put(b"k")] * 6, {"key": b"k", "increment": {"by": 1}}, {"key": b"k", "get": {}}]
     frames = []
 
-    with short_entries() as proposed:
+    with proposed_entries() as proposed:
         for _ in range(150):
             operations = rng.choices(kinds, k=rng.choice([1, 1, 3]))
             frames.append((operations, await stream.send(*operations)))
@@ -147,7 +145,7 @@ async def test_at_its_deadline_a_proposed_put_is_unknown_and_a_waiting_one_is_re
     """The second waits for the entry of the first. It never takes effect."""
     stream = await settled_stream(cluster)
 
-    with short_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
+    with proposed_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
         sent = await stream.send(put(b"proposed"), timeout_ms=30)
         await until(lambda: proposed.called, "the first put is proposed")
         sent += await stream.send(put(b"waiting"), timeout_ms=10)
@@ -169,7 +167,7 @@ async def test_when_the_leadership_ends_a_proposed_put_is_unknown_and_a_waiting_
 ):
     stream = await settled_stream(cluster)
 
-    with short_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
+    with proposed_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
         sent = await stream.send(put(b"proposed"))
         await until(lambda: proposed.called, "the first put is proposed")
         sent += await stream.send(put(b"waiting"))
@@ -187,7 +185,7 @@ async def test_puts_count_as_load_whatever_their_outcome(cluster, contexts):
     shard = contexts[0].routing.group(FIRST_GROUP)
     before = shard.operations
 
-    with short_entries() as proposed:
+    with proposed_entries() as proposed:
         await stream.ask(put(b"a"))
         (refused,) = await stream.ask(put(b"b"), answered_below=1 << 40)
 
@@ -200,7 +198,7 @@ async def test_puts_count_as_load_whatever_their_outcome(cluster, contexts):
 async def test_a_put_without_the_permission_is_denied_and_its_neighbours_succeed(cluster):
     await cluster.create("hashed", hashed=True, shards=2)
     stream = await Stream.open(cluster, 1, await writer_of(cluster))
-    with short_entries() as proposed:
+    with proposed_entries() as proposed:
         while not proposed.called:
             await stream.ask(put(b"a"), namespace="hashed")
 

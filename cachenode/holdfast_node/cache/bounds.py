@@ -15,8 +15,6 @@ from holdfast_node import limits
 
 # Plain integers save the look-up of an enum member on every read.
 LINEARIZABLE, _BOUNDED, _ANY = int(Level.LINEARIZABLE), int(Level.BOUNDED), int(Level.ANY)
-PLAIN_LEVELS = frozenset(range(_ANY + 1)) - {_BOUNDED}
-"""Levels that have no bound, as they are encoded; 0: absent."""
 
 
 class DecodeError(ValueError):

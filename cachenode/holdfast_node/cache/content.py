@@ -1,7 +1,6 @@
 """Joins a shard's keyspace with what queues and a mirror keep beside it, and begins and ends its entries.
 
-queues/ and mirror/ each extend the Keyspace, and do not know each other. Here alone it is decided whether an
-entry may take the fast paths (short_puts.py, runs.py, column_puts.py), which know neither.
+queues/ and mirror/ each extend the Keyspace, and do not know each other.
 """
 
 from __future__ import annotations
@@ -33,7 +32,6 @@ class Content(QueuedKeyspace, MirroredKeyspace):
             self.is_read_only = self.refuses_writes_at(self.stamp_ms)
         if self.queues:
             self.begin_queueing()
-        self.allows_fast_paths = not (self.is_read_only or self.has_full_queue)
 
     def end_entry(self) -> None:
         """Queues the entry's changes, and trims the history to its bounds."""

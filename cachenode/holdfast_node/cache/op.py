@@ -215,7 +215,6 @@ class Op(NamedTuple):
 
 
 # Positions in an Op, for code that runs for every operation: an index is faster than an attribute.
-SEQUENCE_AT: Final = 0
 KIND_AT: Final = 1
 KEY_AT: Final = 2
 NOT_AFTER_AT: Final = 3

@@ -46,12 +46,17 @@ from holdfast_node.cache.op import (
 )
 from holdfast_node.cache.op import PUT as PUT_OP
 from holdfast_node.cache.policy import Size
-from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome, found_value, success
+from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome, success
 from holdfast_node.feature_levels import ACCESS_LEVEL
 
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 _unpack = HEADER.unpack_from
 _pack = HEADER.pack
+_new = tuple.__new__  # the constructor of a named tuple takes twice as long
+_NOT_FOUND = OpResult()
+_AFTER_TTL = _NOT_FOUND[OpResult._fields.index("ttl_ms") + 1 :]
+_RAISED = tuple(min(before + 1, RECENCY_MAX) for before in range(256))
+"""The recency of a key that is written again, by its recency before."""
 
 
 # What a step decides about its key: (the result, the kind of event or 0 if nothing changes, the new record or
@@ -85,7 +90,7 @@ def _put(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
         refusal = _condition(op, old)
         if refusal is not None:
             return refusal
-    recency = RECENCY_NEW if old is None else min(old[0] + 1, RECENCY_MAX)
+    recency = RECENCY_NEW if old is None else _RAISED[old[0]]
     deadline_ms = stamp_ms + op.ttl_ms if op.ttl_ms else 0
     value = ending_with(op.value, revision) if op.ends_with_revision else op.value
     record = _pack(recency, revision, deadline_ms) + value
@@ -118,7 +123,7 @@ def _increment(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decis
         deadline_ms = stamp_ms + op.ttl_ms if op.ttl_ms else 0
     else:
         recency, present, deadline_ms = _unpack(old)
-        recency = min(recency + 1, RECENCY_MAX)
+        recency = _RAISED[recency]
         if (number := integer_of(old[HEADER_BYTES:])) is None:
             return _refused(Reason.WRONG_TYPE, "the value is not the decimal text of an int64", present)
         base = number
@@ -136,7 +141,7 @@ def _touch(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
     recency, present, _ = _unpack(old)
     deadline_ms = stamp_ms + op.ttl_ms if op.ttl_ms else 0
     # The key keeps the revision that wrote its value: a touch must not break another client's CompareAndSet.
-    record = _pack(min(recency + 1, RECENCY_MAX), present, deadline_ms) + old[HEADER_BYTES:]
+    record = _pack(_RAISED[recency], present, deadline_ms) + old[HEADER_BYTES:]
     return success(revision), TOUCHED, record
 
 
@@ -147,14 +152,13 @@ def _get(_: Op, old: bytes | None, stamp_ms: int, __: int) -> Decision:
 def found(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpResult:
     """The result of a Get."""
     if record is None:
-        return OpResult()
+        return _NOT_FOUND
     _, revision, deadline_ms = _unpack(record)
-    if not deadline_ms:
-        return found_value(revision, record[HEADER_BYTES:], 0)
-    if deadline_ms <= hide_expired_at:
-        return OpResult()
+    if 0 < deadline_ms <= hide_expired_at:
+        return _NOT_FOUND
     # A key that exists has time left, if only a part of a millisecond. 0 would mean that it never expires.
-    return found_value(revision, record[HEADER_BYTES:], max(deadline_ms - stamp_ms, 1))
+    first = 0, revision, record[HEADER_BYTES:], 0, deadline_ms and max(deadline_ms - stamp_ms, 1)
+    return _new(OpResult, first + _AFTER_TTL)
 
 
 _STEPS: dict[int, Step] = {
@@ -175,7 +179,7 @@ def write(space: Keyspace, op: Op) -> OpResult:
     if op.range is not None:
         return _delete_range(space, op)
     key = op.key
-    old = space.live(key)
+    old = space.live(key) if space.buckets.deadlines.count else space.buckets.get(key)
     revision = space.revision + 1
     result, event, record = _STEPS[kind](op, old, space.stamp_ms, revision)
     if not event:

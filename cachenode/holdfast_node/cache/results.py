@@ -7,8 +7,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple, overload
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
 from holdfast.types import Item
@@ -132,15 +132,14 @@ class OpResult(NamedTuple):
     many: ManyResults | None = None
 
 
-# Positions in an OpResult, for code that runs for every operation: an index is faster than an attribute.
-ERROR_AT: Final = 0
-REVISION_AT: Final = 1
 VALUE_AT: Final = 2
-TTL_AT: Final = 4
+"""The position of `value` in an OpResult."""
+
+RESULT_BYTES: Final = 24
+"""About what a result takes in a response besides its value."""
 
 _new = tuple.__new__
 _REST = OpResult()[VALUE_AT:]
-_AFTER_TTL = OpResult()[TTL_AT + 1 :]
 
 
 def success(revision: int) -> OpResult:
@@ -149,40 +148,23 @@ def success(revision: int) -> OpResult:
     It is built by position because the constructor of the named tuple fills in all defaults, at
     twice the cost.
     """
-    return _new(OpResult, (0, revision, *_REST))
+    first = 0, revision
+    return _new(OpResult, first + _REST)
 
 
-class Successes(Sequence[OpResult]):
-    """Behaves like a list of `success(revision)`, but creates each only when it is read. Most never are."""
-
-    __slots__ = ("revisions",)
-
-    def __init__(self, revisions: range) -> None:
-        self.revisions = revisions
-
-    def __len__(self) -> int:
-        return len(self.revisions)
-
-    @overload
-    def __getitem__(self, at: int) -> OpResult: ...
-    @overload
-    def __getitem__(self, at: slice) -> Successes: ...
-    def __getitem__(self, at: int | slice) -> OpResult | Successes:
-        found = self.revisions[at]
-        return Successes(found) if isinstance(found, range) else success(found)
-
-    def __iter__(self) -> Iterator[OpResult]:
-        return map(success, self.revisions)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Sequence) and list(self) == list(other)
-
-    __hash__ = None  # type: ignore[assignment]  # as a list's
-
-    def __repr__(self) -> str:
-        return repr(list(self))
-
-
-def found_value(revision: int, value: bytes, ttl_ms: int) -> OpResult:
-    """The result of a Get that found its key. Built like `success`, for the same reason."""
-    return _new(OpResult, (0, revision, value, 0, ttl_ms, *_AFTER_TTL))
+def size_of(result: OpResult) -> int:
+    """About how many bytes the result takes in a response."""
+    size = RESULT_BYTES + len(result.value or b"") + len(result.message)
+    if (page := result.page) is not None:
+        items = sum([RESULT_BYTES + len(item.key) + len(item.value) for item in page.items])
+        size += max(page.examined_bytes, items)
+    elif (many := result.many) is not None:
+        size += (
+            RESULT_BYTES * len(many.revisions) + sum(map(len, many.values)) + sum(map(size_of, many.errors))
+        )
+    elif result.txn is not None:
+        size += sum(map(size_of, result.txn.results))
+    elif result.changes is not None:
+        for change in result.changes.changes:
+            size += RESULT_BYTES + len(change.key) + len(change.value or b"") + len(change.refusal)
+    return size

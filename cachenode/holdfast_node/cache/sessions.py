@@ -27,6 +27,7 @@ from operator import xor
 
 from holdfast.errors import Reason
 
+from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, success
@@ -35,7 +36,6 @@ from holdfast_node.limits import (
     REPEAT_RECORD_BYTES,
     REPEAT_SESSION_BYTES,
     REPEAT_SESSION_VALUE_BYTES_MAX,
-    REPEAT_TABLE_BYTES_MAX,
     REPEAT_VALUE_BYTES_MAX,
 )
 
@@ -215,7 +215,7 @@ class Sessions:
 
     def is_full(self) -> bool:
         """Whether new records have to wait."""
-        return self.byte_count >= REPEAT_TABLE_BYTES_MAX
+        return self.byte_count >= limits.REPEAT_TABLE_BYTES_MAX
 
     def sampled_ends_ms(self, every: int) -> list[int]:
         """When records of idempotency keys expire: the last of each full group of so many in a session."""

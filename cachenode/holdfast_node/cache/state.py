@@ -5,8 +5,7 @@ also holds for a replica that was restored from an image of any moment.
 
 What an entry does:
 1. encoding/commands.py decodes it. Its stamp becomes the state's time.
-2. A batch of client operations is applied run by run. short_puts.py serves entries of plain
-   puts, and runs.py all others.
+2. runs.py applies a batch of client operations, run by run.
 3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy or raise
    the feature level.
 4. Seal, Abort and Unseal go to seal.py.
@@ -35,15 +34,15 @@ from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache import estimates, handover, operations, runs, short_puts
+from holdfast_node.cache import estimates, handover, operations, runs
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Entry
 from holdfast_node.cache.encoding.operations import decode_writes
-from holdfast_node.cache.encoding.plain import PutBatch
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
+from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.history import Change, Event, Piece, RemainingEvents, event_of
 from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror.mirror_state import MirrorState
@@ -107,7 +106,7 @@ class State:
     def apply(
         self,
         entry: bytes,
-        decoded: Sequence[Sequence[Op]] | PutBatch | None = None,
+        decoded: Sequence[Sequence[Op]] | None = None,
         position: tuple[int, int] = (0, 0),
     ) -> list[Sequence[OpResult]]:
         """Applies one entry and returns the results of each run's operations, in order.
@@ -125,19 +124,17 @@ class State:
             UnknownEntryError: nothing was applied.
         """
         sealed = self._seal_state.sealed
-        known = commands.decode_puts(entry) if decoded is None else decoded
-        if isinstance(known, PutBatch):
-            if sealed is None and self.on_changes is None:
-                return self._apply_puts(known)
-            known = None
         opened = commands.decode_entry(entry)
         if sealed is not None:
             return self._apply_frozen(opened, sealed, position)
-        space = self._space
-        self._begin_entry(opened.stamp_ms)
+        space, sessions = self._space, self._sessions
+        if sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
+            sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
+        space.begin_entry(opened.stamp_ms)
+        sessions.forget_late(space.stamp_ms)
         first_change = 0 if self.on_changes is None else len(space.history.events)
         if opened.kind == commands.BATCH:
-            results = self._apply_batch(opened, known)
+            results = self._apply_batch(opened, decoded)
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
         elif opened.restored is not None:
@@ -151,20 +148,6 @@ class State:
             count = max(0, len(events) - first_change)  # a restore may have replaced the history
             self.on_changes(list(islice(reversed(events), count))[::-1])
         space.end_entry()
-        return results
-
-    def _begin_entry(self, stamp_ms: int) -> None:
-        space, sessions = self._space, self._sessions
-        if sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
-            sessions.skip_if_jump(stamp_ms - space.stamp_ms)
-        space.begin_entry(stamp_ms)
-        sessions.forget_late(space.stamp_ms)
-
-    def _apply_puts(self, batch: PutBatch) -> list[Sequence[OpResult]]:
-        stamp_ms, put_runs = batch
-        self._begin_entry(stamp_ms)
-        results = [short_puts.apply(self._space, self._sessions, run) for run in put_runs]
-        self._space.end_entry()
         return results
 
     def _apply_batch(self, batch: Entry, decoded: Sequence[Sequence[Op]] | None) -> list[Sequence[OpResult]]:
@@ -367,6 +350,11 @@ class State:
         )
         return is_near and policy.eviction.evicts
 
+    @property
+    def buckets(self) -> Buckets:
+        """The records of the keys, even if they have expired. Only for reading."""
+        return self._space.buckets
+
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""
         deadlines = self._space.buckets.deadlines
@@ -453,10 +441,6 @@ class State:
                     if record is not None and space.stamp_ms < HEADER.unpack_from(record)[2] <= due_ms:
                         return True
         return False
-
-    def records(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The record of each key (keyspace/bucket.py), even if it has expired. None: there is none."""
-        return self._space.buckets.get_all(keys)
 
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""

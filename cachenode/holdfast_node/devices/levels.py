@@ -17,37 +17,34 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.bounds import DecodeError, checked_level
 from holdfast_node.cache.policy import Mirror
-from holdfast_node.devices.reads import asking_at
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.cache.call_gets import Asking
-from holdfast_node.shard.gets import How
+from holdfast_node.requests.request import Asked, for_gets
 
 
-def asking_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asking:
+def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
     """How fresh the document must be. Raises INVALID or BAD_TOKEN."""
     try:
-        number, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
+        level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
     except DecodeError as problem:
         raise messages.refusal_of(problem) from None
-    level = Level(number)
-    if level is not Level.SESSION:
-        return asking_at(request.namespace, level, bound_ms)
-    messages.check_token_size(request.token)
-    token = messages.token_of(request.token, context.cluster_id, context.incarnation)
-    if not (token.entries or types_pb2.Token.FromString(request.token).cluster_id):
-        return asking_at(request.namespace, Level.LINEARIZABLE)
-    get = cache_pb2.Get(level=types_pb2.LEVEL_SESSION)
-    return Asking(request.namespace, How(level, token=token), get, request.token)
+    encoded = request.token if level == Level.SESSION else b""
+    if level == Level.SESSION:
+        messages.check_token_size(encoded)
+        token = messages.token_of(encoded, context.cluster_id, context.incarnation)
+        if not (token.entries or types_pb2.Token.FromString(encoded).cluster_id):
+            level, encoded = Level.LINEARIZABLE, b""
+    options = cache_pb2.Get(level=types_pb2.Level.ValueType(level), bound_ms=bound_ms)
+    return for_gets(request.namespace, options, encoded)
 
 
 async def get(
-    store: ClusterStore, request: pb.DevicesGetRequest, asking: Asking, mirror: Mirror
+    store: ClusterStore, request: pb.DevicesGetRequest, asked: Asked, mirror: Mirror
 ) -> pb.DevicesGetResponse:
     """mirror: the part that the namespace has in one, as far as this node knows."""
-    if asking.how.level is not Level.LINEARIZABLE and not request.fetch:
-        value, revision = await store.read_at(request.device.encode(), asking, mirror)
+    if asked.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
+        value, revision = await store.read_at(request.device.encode(), asked, mirror)
         document = Document(request.device, value, revision, store.now_ms, store.home)
         if not revision:
             return pb.DevicesGetResponse()

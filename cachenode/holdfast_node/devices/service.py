@@ -20,7 +20,6 @@ from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, repeats
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
-from holdfast_node.devices.reads import DeviceReads
 from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
@@ -57,9 +56,7 @@ class DevicesService:
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(
-            context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock(), set(), {}
-        )
+        self._shared = Shared(context, gateway, {}, asyncio.Lock(), set(), {})
         self._signals = Signals(context, forwarder)
         self._watch_prefix = WatchService(context, forwarder).watch_prefix
         # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
@@ -195,8 +192,8 @@ class DevicesService:
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
             elif method == "Get" and (request.level or request.bound_ms):
-                asking = levels.asking_of(request, self._context)
-                response = await levels.get(store, request, asking, self._mirror_of(namespace))
+                asked = levels.options_of(request, self._context)
+                response = await levels.get(store, request, asked, self._mirror_of(namespace))
             else:
                 response = await _run(store, method, request)
             if store.age_ms:

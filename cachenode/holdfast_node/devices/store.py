@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import methods, schema
@@ -17,16 +16,15 @@ from holdfast.keys import position
 from holdfast.token import Token
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices.reads import asking_at
 from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL, TRIALS_LEVEL
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Asked
-from holdfast_node.rpc.cache.call_gets import Asking, Origin
-from holdfast_node.shard.gets import Gets
+from holdfast_node.requests.request import Asked, for_gets
+from holdfast_node.shard.origin import Origin
 
 SCHEMA_VALID_S: Final = 0.5
 """From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
@@ -36,13 +34,13 @@ CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 UNKNOWN_AGE_MS: Final = 2**32 - 1
 """Of a namespace that has a successor."""
+_LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
 
 class Shared(NamedTuple):
     """What all calls use.
 
     Attributes:
-        read: takes what to ask for, key and call. Gives value, revision and what else the shard has answered.
         schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
         scanning: the calls that wait for a scan, or for their turn to start one.
@@ -51,7 +49,6 @@ class Shared(NamedTuple):
 
     context: NodeContext
     gateway: Gateway
-    read: Callable[[Asking, bytes, Call], Awaitable[tuple[bytes, int, Origin]]]
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
     scanning: set[ClusterStore]
@@ -62,9 +59,7 @@ class ClusterStore:
     """The permissions of the caller must have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
-        self._context, self._gateway, self._read, self._schemas, self._large, self._scanning, self._runs = (
-            shared
-        )
+        self._context, self._gateway, self._schemas, self._large, self._scanning, self._runs = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
@@ -135,40 +130,39 @@ class ClusterStore:
         origin = self._origin
         if origin is None:
             return b""
-        if isinstance(origin, Gets):
-            entry = origin.shard.token_entry(origin.applied_index)
-        else:
-            entry = wire.token_entry(origin.token)
+        entry = origin.token_entry
         if is_narrow:
             start = position(self._namespace, self.place_of(self._followed))
             entry = entry._replace(start=start, end=start + b"\0")
         return wire.token_bytes(Token(self._context.cluster_id, [entry], self._context.incarnation))
 
-    def _answered(self, key: bytes, answers: Origin, *, is_primary: bool) -> None:
+    def _answered(self, key: bytes, origin: Origin, *, is_primary: bool) -> None:
         self._is_admitted = True
-        self.now_ms, self._answered_at = answers.stamp_ms or self._context.wall_ms(), self._context.now()
+        self.now_ms, self._answered_at = origin.stamp_ms or self._context.wall_ms(), self._context.now()
         if self._followed and key == self._followed:
-            self._origin = answers
+            self._origin = origin
         if is_primary:
             self.age_ms = 0
         else:
-            self.age_ms = max(self.age_ms, answers.age_ms or UNKNOWN_AGE_MS)
+            self.age_ms = max(self.age_ms, origin.age_ms or UNKNOWN_AGE_MS)
         if (self.age_ms > 0) is not self.home.is_mirror:  # the shard may know of a promotion before this node
             self.home = self.home._replace(is_mirror=self.age_ms > 0)
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
-        return await self.read_at(key, asking_at(self._namespace, Level.LINEARIZABLE), NO_MIRROR)
+        return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
 
-    async def read_at(self, key: bytes, asking: Asking, mirror: Mirror) -> tuple[bytes, int]:
+    async def read_at(self, key: bytes, asked: Asked, mirror: Mirror) -> tuple[bytes, int]:
         """As `read`, at any level. mirror: as in `_is_primary`."""
         step = self._step()
         try:
-            value, revision, answers = await self._read(asking, key, step)
+            answer = await self._gateway.ask(asked, step, key)
         finally:
             step.end()
-        self._answered(key, answers, is_primary=_is_primary(answers, asking.how.level, mirror))
+        origin, result = answer.origin, answer.raw
+        self._answered(key, origin, is_primary=_is_primary(origin, asked.operation.get.level, mirror))
+        value = result.value or b""
         await self.make_way(len(value))
-        return value, revision
+        return value, result.revision
 
     async def ask(self, operation: pb.Operation) -> pb.Result:
         if not operation.HasField("scan"):
@@ -187,13 +181,14 @@ class ClusterStore:
         await asyncio.sleep(0)
         step = self._step()
         try:
-            answers, result = await self._gateway.ask(Asked(self._namespace, operation), step)
+            answer = await self._gateway.ask(Asked(self._namespace, operation), step)
         except ConditionFailedError:
             await asyncio.sleep(CONFLICT_PAUSE_S * random.random())
             raise
         finally:
             step.end()
-        self._answered(operation.key, answers, is_primary=answers.level <= Level.LINEARIZABLE)
+        origin, result = answer.origin, answer.result
+        self._answered(operation.key, origin, is_primary=origin.level <= Level.LINEARIZABLE)
         if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
         elif self._is_large:
@@ -235,15 +230,14 @@ class ClusterStore:
         return key if units is None else units.placed(key)
 
 
-def _is_primary(answers: Origin, asked: Level, mirror: Mirror) -> bool:
+def _is_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
     """Whether a read was served by the primary of its namespace.
 
     Any other lowers the level to BOUNDED, or to ANY without an age. A read that has asked for so little
     cannot tell by that, and relies on what this node knows of the namespace's part in a mirror.
     """
-    if answers.level <= Level.SESSION:
+    if origin.level <= Level.SESSION:
         return True
-    if answers.level > asked or mirror.is_copy:
+    if origin.level > asked or mirror.is_copy:
         return False
-    has_age = answers.age_ms is not None if isinstance(answers, Gets) else answers.HasField("age_ms")
-    return has_age or not mirror.role
+    return origin.age_ms is not None or not mirror.role

@@ -9,7 +9,7 @@ shard group, method, node and reason, never keys or sessions. Only this module i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from holdfast.errors import Reason
@@ -500,14 +500,10 @@ class Traffic:
 
     def called(self, method: str, seconds: float) -> None:
         """Counts a unary call. `method` is a method of our services, so the number of labels is bounded."""
-        self.timer_of(method)(seconds)
-
-    def timer_of(self, method: str) -> Callable[[float], None]:
-        """`called` for many calls of one method."""
         histogram = self.calls.get(method)
         if histogram is None:
             histogram = self.calls[method] = Histogram()
-        return histogram.add
+        histogram.add(seconds)
 
 
 class Facts(Protocol):

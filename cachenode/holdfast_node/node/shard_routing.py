@@ -24,6 +24,8 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 
+from holdfast_node.cache.op import PAGED_KINDS, Op
+
 RETRY_AFTER_MS = 100
 # What a caller does about keys in several shards.
 KEEP_TOGETHER = "keys of one unit always share a shard (holdfast namespace create --unit)"
@@ -41,18 +43,6 @@ class RoutableShard(Protocol):
 
     @property
     def leader(self) -> int | None: ...
-
-
-class Routable(Protocol):
-    """The part of an operation that routing needs; cache.op.Op."""
-
-    @property
-    def key(self) -> bytes: ...
-
-    @property
-    def range(self) -> KeyRange | None: ...
-
-    def keys(self) -> Sequence[bytes]: ...
 
 
 H = TypeVar("H", bound=RoutableShard)
@@ -182,7 +172,7 @@ class Routing(Generic[H]):
             return self.locate(namespace, places.start)
         return self._one_of(entries, SEND_PARTS)
 
-    def locate_operation(self, namespace: str, op: Routable, *, whole: bool = True) -> H | HoldfastError:
+    def locate_operation(self, namespace: str, op: Op, *, whole: bool = True) -> H | HoldfastError:
         """The local shard of one operation.
 
         whole: the shard must contain the whole range; False (for scans): only the first key of the range.
@@ -190,13 +180,24 @@ class Routing(Generic[H]):
         if op.key:
             return self.locate(namespace, op.key)
         if op.range is None:  # a transaction or columns; a shard with the first and the last key has all
-            keys, (starts, shards) = op.keys(), self.row(namespace)
-            at = bisect_right(starts, keys[0])
-            found = shards[at - 1] if at == bisect_right(starts, keys[-1]) else None
-            return self.locate_all(namespace, keys) if found is None else found
+            keys = op.keys() if op.many is None else op.many.keys
+            starts, shards = self.row(namespace)
+            at = bisect_right(starts, min(keys))
+            found = shards[at - 1] if at == bisect_right(starts, max(keys)) else None
+            return self.locate_all(namespace, op.keys()) if found is None else found
         if whole:
             return self.locate_range(namespace, op.range)
         return self.locate(namespace, op.range.start)
+
+    def locate_each(self, namespace: str, ops: Sequence[Op]) -> list[H | HoldfastError]:
+        """The local shard of each operation, or the error with the map entries of its keys."""
+        starts, shards = self.row(namespace)
+        return [
+            (shards[bisect_right(starts, op.key) - 1] if op.key else None)
+            or self.sole(namespace)
+            or self.locate_operation(namespace, op, whole=op.kind not in PAGED_KINDS)
+            for op in ops
+        ]
 
     def live_map(self) -> ShardMap:
         """The map with the leaders that this node knows; the same object until something changes.

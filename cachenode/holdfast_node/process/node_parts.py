@@ -168,9 +168,7 @@ class NodeParts:
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
         others = partial(self._core.addresses.peers_of, config.node)
-        self._reachability = Reachability(
-            self._context, self._gateway.batches.links, self._driver.peers, others
-        )
+        self._reachability = Reachability(self._context, self._gateway.links, self._driver.peers, others)
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()

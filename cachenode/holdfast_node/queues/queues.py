@@ -114,14 +114,14 @@ class Queues:
         operation, began = pb.Operation(take=take), self._context.now()
         operation.take.places.start, operation.take.places.end = span
         try:
-            answers, result = await self._take_with_lease(namespace, operation, call)
+            answer = await self._take_with_lease(namespace, operation, call)
         except HoldfastError as problem:
             if problem.field != READER:
                 raise
             raise error(Reason.BUSY, problem.message, field=READER, retry_after_ms=HELD_RETRY_MS) from None
         # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
-        complete_ms = max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
-        return Taken(result.changes, complete_ms, is_fenced=answers.level == LEVEL_ANY)
+        complete_ms = max(0, answer.origin.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
+        return Taken(answer.result.changes, complete_ms, is_fenced=answer.origin.level == LEVEL_ANY)
 
     async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Answered:
         """The page is read after the lease is set, so no other reader can have applied a later one."""

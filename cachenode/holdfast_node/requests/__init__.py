@@ -2,6 +2,6 @@
 
 A port builds a `Call` (call.py) for a caller (caller.py). Its operations pass the limits of the node
 (admission.py) and reach the executor (executor.py) in batches. The gateway (gateway.py) retries the
-operations of unary calls, collects them (batches.py), and sends them to other nodes when needed
-(peer_links.py). answers.py encodes the results.
+operations of unary calls, collects them (arrivals.py), and sends them to other nodes when needed
+(peer_links.py). answers.py queues the results, and responses.py encodes them.
 """

@@ -1,11 +1,10 @@
-"""Encodes replies as responses of bounded size, for one stream or for the gateway.
-
-A stream's writes that return only a revision do not come here: see rpc/cache/frame_writes.py.
+"""The queue of results of one stream, or of the gateway. It hands them out as responses of bounded size.
 
 Invariants:
-- Every reply is encoded, whole or in parts. Each part names the applied index of the state it was read from.
-- Values are copied from the state only when a response is encoded. A slow reader therefore costs the memory
+- Every reply is taken, whole or in chunks. Each chunk names the applied index of the state it was read from.
+- Values are copied from the state only when a response is taken. A slow reader therefore costs the memory
   of its keys, not of its values.
+- If the permissions have changed while a read waited, they are checked again before its values are taken.
 - A response above RESPONSE_FREE_BYTES needs a memory reservation (unsent.py). While large results wait for
   it, small ones pass them, and then the two take turns. A read that has waited for most of its time is
   refused with BUSY.
@@ -14,36 +13,84 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Generic, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.estimates import too_large
-from holdfast_node.cache.op import KIND_AT, PUT, SCAN, SEQUENCE_AT, TAKE, TXN, Op, row_count
-from holdfast_node.cache.results import ERROR_AT, REVISION_AT, TTL_AT, VALUE_AT, OpResult
+from holdfast_node.cache.op import PAGED_KINDS, TXN, Op, row_count
+from holdfast_node.cache.results import (
+    RESULT_BYTES,
+    OpResult,
+    size_of,
+)
 from holdfast_node.cache.sessions import value_bytes
 from holdfast_node.monitoring.namespace_traffic import ANSWERS
 from holdfast_node.requests import messages
+from holdfast_node.requests.batch import Reply, Settled
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Reply
+from holdfast_node.requests.responses import VALUE_KINDS
 from holdfast_node.requests.unsent import Ticket
-from holdfast_node.shard.hot_keys import row_keys
+from holdfast_node.shard.origin import Origin
 from holdfast_node.shard.reads import Read
-from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes
+
+log = logging.getLogger(__name__)
 
 # Interval of checks for stalled clients while this stream waits.
 CHECK_S = 1.0
 CHECK_S_MIN = 0.02
 # So many results may turn out to be large before the event loop has its turn. Each may have been read.
 SORTED_MAX = 256
+_PERMISSIONS_CHANGED = error(
+    Reason.STOPPED, "the permissions may have changed while the read waited: try again"
+)
+_DEFECT = error(Reason.INTERNAL, "a read failed inside the node; its log has the stack: please report it")
 
 
-class Answers:
+Chunk = tuple[Reply, Sequence[Op], Outcomes, Origin]
+"""Operations of one reply, and their results, which leave together."""
+
+
+class Relayed(Protocol):
+    """A result that the gateway has fetched for a stream. It is encoded, and its memory is counted."""
+
+    @property
+    def unsent_bytes(self) -> int: ...
+
+
+R = TypeVar("R", bound=Relayed)
+
+
+class Response(Generic[R]):
+    """The results for one response.
+
+    Attributes:
+        size_bytes: about the size of its chunks.
+        access_table: the permissions when it is taken; None: they are in doubt.
+    """
+
+    __slots__ = ("access_table", "chunks", "relayed", "size_bytes", "taken_at")
+
+    def __init__(self, context: NodeContext) -> None:
+        self.taken_at = context.now()
+        self.access_table = None if context.gate.awaits_leader else context.gate.table
+        self.chunks: list[Chunk] = []
+        self.relayed: list[R] = []
+        self.size_bytes = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to send."""
+        return not (self.chunks or self.relayed)
+
+
+class Answers(Generic[R]):
     """Unsent replies. `wake` is called when there may be something to take."""
 
     def __init__(
@@ -64,13 +111,12 @@ class Answers:
         self._count_error: Callable[..., None] = (lambda *_: None) if for_gateway else context.traffic.failed
         self._is_for_client = not (for_gateway or for_node)
         self._free_bytes = limits.UNARY_FREE_BYTES if for_gateway else limits.RESPONSE_FREE_BYTES
-        self._replies: deque[Reply] = deque()
+        self._replies: deque[Reply | R] = deque()
         # Replies that wait for memory, each with the time at which it is refused.
         self._large: deque[tuple[Reply, float]] = deque()
         self._ticket: Ticket | None = None
-        self._has_many_callers = for_gateway  # then small results also pass large ones that need not wait
+        self._has_many_callers = for_gateway  # then small results also pass large ones of their own reply
         self._is_turn_of_small = False
-        self._has_used_room = False  # for the last response
         self._check: asyncio.TimerHandle | None = None
         self._check_at = math.inf
 
@@ -79,20 +125,20 @@ class Answers:
         """Whether no reply waits."""
         return not (self._replies or self._large)
 
-    @property
-    def delays_large(self) -> bool:
-        """Whether a large result would have to wait, for memory or for its turn."""
-        return bool(self._large) or not self._unsent.has_room
-
-    def add(self, reply: Reply) -> None:
+    def add(self, reply: Reply | R) -> None:
         """Appends a reply."""
         self._replies.append(reply)
         self._wake()
 
+    def drop(self, reply: Reply | R) -> None:
+        """Releases the memory that was reserved for the results of a reply."""
+        if isinstance(reply, Settled):
+            self._unsent.settle(reply.owed)
+
     def close(self) -> None:
         """Drops everything after the client has disconnected."""
         for reply in (*self._replies, *(reply for reply, _ in self._large)):
-            self._unsent.settle(reply.owed)
+            self.drop(reply)
         self._replies.clear()
         self._large.clear()
         self._leave_queue()
@@ -100,61 +146,53 @@ class Answers:
 
     # ---- responses ------------------------------------------------------------------
 
-    def take(self) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
-        """The next response, the reply and number of operations of each of its parts, and about its size.
-
-        If it has parts, call `hold` immediately, and `release` when it has been sent.
-        """
+    def take(self) -> Response[R]:
+        """Returns the next response, which may be empty. Its memory counts until `release`."""
         has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
         if has_room and self._is_turn_of_small and self._replies:
-            response, answered, size_bytes = self._take(has_room=False, tries_pages=False)
-            if answered:
-                return response, answered, size_bytes
+            response = self._take(has_room=False, tries_pages=False)
+            if not response.is_empty:
+                return response
             has_room = self._ticket is None or self._ticket.granted
         return self._take(has_room=has_room, tries_pages=True)
 
-    def _take(
-        self, *, has_room: bool, tries_pages: bool
-    ) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
+    def _take(self, *, has_room: bool, tries_pages: bool) -> Response[R]:
         """Without `tries_pages` a page counts as large, as it would have to be read to find its size."""
-        response = pb.StreamResponse()
-        answered: list[tuple[Reply, int]] = []
+        response: Response[R] = Response(self._context)
         had_large, sorted_out = bool(self._large), 0
         full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
-        size = room = full if has_room else self._free_bytes
-        while room > 0 and (self._replies or (has_room and self._large)):
+        room = full if has_room else self._free_bytes
+        while room > response.size_bytes and (self._replies or (has_room and self._large)):
             has_waited = has_room and bool(self._large)
             reply = self._large[0][0] if has_waited else self._replies[0]
-            before, answers = reply.at, response.answers.add()
-            if tries_pages or not _is_at_page(reply):
-                # A result larger than the remaining room is sent in a response of its own.
-                room -= self._encode(reply, answers, room, within=not has_room, alone=not answered)
-            if reply.at == before:
-                del response.answers[-1]
-                if answered:
-                    break
-                if not _put_last(reply):
-                    self._wait_for_memory(self._replies.popleft())
-                if (sorted_out := sorted_out + 1) < SORTED_MAX:
-                    continue
-                asyncio.get_running_loop().call_soon(self._wake)
-                break
-            answered.append((reply, reply.at - before))
+            if isinstance(reply, Read):
+                if tries_pages or reply.outcome or reply.ops[reply.at].kind not in PAGED_KINDS:
+                    self._add_reads(response, reply, room - response.size_bytes, has_room)
+            elif isinstance(reply, Settled):
+                self._add_writes(response, reply, room - response.size_bytes, has_room)
+            else:
+                room = self._add_relayed(response, reply, room)
+                continue
             if reply.at == len(reply.ops):
                 (self._large if has_waited else self._replies).popleft()
-                if reply.owed:
-                    self._unsent.settle(reply.owed)
-        self._is_turn_of_small = has_room and (had_large or (self._has_many_callers and room <= 0))
-        self._has_used_room = has_room
-        if not answered:
-            self._renew_ticket()
-        return response, answered, size - room
+            elif not response.is_empty:  # a result larger than the remaining room starts the next response
+                break
+            else:
+                self._set_back(reply)
+                if (sorted_out := sorted_out + 1) == SORTED_MAX:
+                    asyncio.get_running_loop().call_soon(self._wake)
+                    break
+        is_full = response.size_bytes >= full
+        self._is_turn_of_small = has_room and (
+            had_large or (is_full and (self._has_many_callers or len(self._replies) > 1))
+        )
+        self._hold(response, has_used_room=has_room)
+        return response
 
-    def hold(self, size_bytes: int) -> None:
-        """Counts the memory of the response that was just taken."""
-        if size_bytes > limits.RESPONSE_FREE_BYTES:
-            self._unsent.hold(self, size_bytes, self._context.now())
-        if self._has_used_room and self._ticket is not None:
+    def _hold(self, response: Response[R], *, has_used_room: bool) -> None:
+        if response.size_bytes > limits.RESPONSE_FREE_BYTES:
+            self._unsent.hold(self, response.size_bytes, response.taken_at)
+        if self._ticket is not None and has_used_room and not response.is_empty:
             self._leave_queue()
         if self._large or self._ticket is not None:
             self._renew_ticket()
@@ -163,115 +201,130 @@ class Answers:
         """Releases the memory of the last response."""
         self._unsent.release(self)
 
-    def _encode(self, reply: Reply, answers: pb.Answers, room: int, *, within: bool, alone: bool) -> int:
-        """Encodes as much of the reply as there is room for. Returns the size.
+    def _add_relayed(self, response: Response[R], relayed: R, room: int) -> int:
+        """Returns the room that is left for chunks. Such a response reserves no memory, so it stays small."""
+        room = min(room, self._free_bytes) - relayed.unsent_bytes
+        if room >= response.size_bytes or response.is_empty:
+            response.relayed.append(relayed)
+            self._replies.popleft()
+        return room
 
-        within: encode nothing that exceeds the room, even if the response stays empty.
-        """
-        context, shard, outcome = self._context, reply.shard, reply.outcome
-        answers.node = context.node
-        if reply.batch.tag:
-            answers.tag = reply.batch.tag
-        if shard is not None:
-            answers.stamp_ms = shard.stamp_ms()
-            answers.leader = shard.leader or 0
-        applied_index = reply.applied_index
-        results: Outcomes
-        if isinstance(outcome, Read):
-            taken = outcome.take(room, within=within)
-            if isinstance(taken, HoldfastError):
-                return self._encode_error(reply, answers, taken)
-            results, level, applied_index, age_ms = taken
-            answers.level = level  # type: ignore[assignment]
-            if shard is not None and shard.hot_reads.hot:
-                skip = context.key_offset(shard.entry.namespace)
-                hot = shard.hot_reads.hot.intersection(
-                    row_keys(reply.ops[reply.at : reply.at + len(results)])
-                )
-                answers.hot_keys.extend(place[skip:] for place in hot)
-            if age_ms is not None:
-                answers.age_ms = age_ms
-        elif isinstance(outcome, HoldfastError):
-            return self._encode_error(reply, answers, outcome)
+    def _add_reads(self, response: Response[R], read: Read, room: int, has_room: bool) -> None:
+        """Takes values until they fill `room`. Only with `has_room` may the last of them exceed it."""
+        context, shard = self._context, read.shard
+        if read.batch.access_table is not response.access_table and not self._is_still_permitted(read):
+            read.outcome = read.outcome or _PERMISSIONS_CHANGED
+        try:
+            taken = read.outcome or shard.reads.take(read, room, not has_room)
+        except Exception:  # a defect must not cost the other replies their answers
+            log.exception("read.failed")
+            taken = _DEFECT
+        if not isinstance(taken, tuple):
+            self._add_refusal(response, read, taken)
+            return
+        ops, results, origin, size = taken
+        if not ops:
+            return
+        if size is None:
+            size, rows, served = self._measure(read, ops, results)
         else:
-            results = outcome if not reply.owed else _next_results(reply, outcome, room, within, alone)
-        assert shard is not None, "a result has a shard"
-        answers.applied_index = applied_index
-        token = answers.token
-        token.start, token.end, token.group, token.index = shard.token_entry(applied_index)
-        rows = row_count(reply.ops[reply.at : reply.at + len(results)])
-        size, unserved = self._encode_results(reply, shard, answers, results)
-        seconds = context.now() - reply.batch.began
-        if isinstance(outcome, Read):
-            context.traffic.reads += rows
-            shard.traffic.reads.add(seconds, rows - unserved)
-            shard.traffic.read_bytes += size
-            if outcome.by_lease:
-                answers.by_lease = True
-                shard.traffic.lease_reads += rows - unserved
-        else:
+            rows = served = len(ops)
+            size += RESULT_BYTES * rows
+        response.chunks.append((read, ops, results, origin))
+        response.size_bytes += size
+        context.traffic.reads += rows
+        shard.traffic.reads.add(response.taken_at - read.batch.began, served)
+        shard.traffic.read_bytes += size
+        if read.by_lease:
+            shard.traffic.lease_reads += served
+
+    def _add_writes(self, response: Response[R], reply: Settled, room: int, has_room: bool) -> None:
+        """As `_add_reads`. Only results with values may have to wait."""
+        context, shard, results = self._context, reply.shard, reply.outcome
+        if reply.owed and not isinstance(results, HoldfastError):
+            results = _next_results(reply, results, room, not has_room, response.is_empty)
+        if isinstance(results, HoldfastError):
+            self._add_refusal(response, reply, results)
+        elif results:
+            assert shard is not None, "a result has a shard"
+            ops = reply.ops[reply.at : reply.at + len(results)]
+            reply.at += len(results)
+            origin = Origin(
+                context.node, shard.group.leader or 0, shard.stamp_ms(), shard.span, shard.entry.group,
+                reply.applied_index,
+            )  # fmt: skip
+            response.chunks.append((reply, ops, results, origin))
+            size, rows, served = self._measure(reply, ops, results)
+            response.size_bytes += size
             context.traffic.writes += rows
-            shard.traffic.writes.add(seconds, rows - unserved)
-        return size
+            shard.traffic.writes.add(response.taken_at - reply.batch.began, served)
+        if reply.owed and reply.at == len(reply.ops):
+            self.drop(reply)
+
+    def _is_still_permitted(self, reply: Reply) -> bool:
+        gate, caller, namespace = self._context.gate, reply.batch.caller, reply.batch.namespace
+        if not (gate.is_active or gate.awaits_leader) or caller.is_local:
+            return True
+        # A cleared batch has many callers. The next attempt checks each of them, and each operation.
+        if gate.awaits_leader or caller.is_cleared:
+            return False
+        return bool(caller.usable(namespace).permit_all(reply.ops, self._context.key_offset(namespace)))
+
+    def _add_refusal(self, response: Response[R], reply: Reply, problem: HoldfastError) -> None:
+        """Answers all remaining operations of the reply with the error."""
+        node, shard, ops = self._context.node, reply.shard, reply.ops[reply.at :]
+        reply.at = len(reply.ops)
+        origin = Origin(node) if shard is None else Origin(node, shard.leader or 0, shard.stamp_ms())
+        response.chunks.append((reply, ops, [problem] * len(ops), origin))
+        response.size_bytes += len(ops) * (RESULT_BYTES + messages.error_message(problem).ByteSize())
+        self._count_error(problem.reason, rows := row_count(ops))
+        self._count_refusal(reply, problem.reason, problem.field, rows)
+
+    # ---- statistics -----------------------------------------------------------------
+
+    def _measure(self, reply: Reply, ops: Sequence[Op], results: Outcomes) -> tuple[int, int, int]:
+        """Counts the errors. Returns about the size, the number of rows, and how many were served."""
+        rows = len(ops)
+        size, unserved = RESULT_BYTES * rows, 0
+        for at, result in enumerate(results):
+            if isinstance(result, OpResult) and not result.error and ops[at].kind in VALUE_KINDS:
+                size += len(result.value or b"")
+            else:
+                size += size_of(result) if isinstance(result, OpResult) else len(result.message)
+                rows += row_count((ops[at],)) - 1
+                unserved += self._count_unserved(reply, ops[at], result)
+        return size, rows, rows - unserved
+
+    def _count_unserved(self, reply: Reply, op: Op, result: OpResult | HoldfastError) -> int:
+        """Returns how many rows were refused, were left out, or only counted devices."""
+        reason = result.error if isinstance(result, OpResult) else result.reason
+        if reason or isinstance(result, HoldfastError):
+            self._count_error(reason)
+            if reason in ANSWERS and isinstance(result, OpResult):
+                return 0
+            self._count_refusal(reply, reason, result.field, rows := row_count((op,)))
+            return rows
+        if op.many is not None and result.many is not None:
+            for row in result.many.errors:
+                self._count_refusal(reply, row.error, row.field)
+            return len(op.many.keys) - len(result.many.revisions) + len(result.many.errors)
+        # An open console must not make an idle fleet look busy and slow.
+        return int(result.page is not None and result.page.is_count)
 
     def _count_refusal(self, reply: Reply, reason: int, field: str, rows: int = 1) -> None:
         if self._is_for_client:
             self._context.traffic.namespaces.of(reply.batch.namespace).refused(reason, field, rows)
 
-    def _encode_error(self, reply: Reply, answers: pb.Answers, problem: HoldfastError) -> int:
-        message = messages.error_message(problem)
-        add = answers.results.add
-        left = reply.ops[reply.at :]
-        for op in left:
-            add(sequence=op.sequence, error=message)
-        reply.at = len(reply.ops)
-        self._count_error(problem.reason, rows := row_count(left))
-        self._count_refusal(reply, problem.reason, problem.field, rows)
-        return len(left) * 16 + message.ByteSize() * len(left)
-
-    def _encode_results(
-        self, reply: Reply, shard: Shard, answers: pb.Answers, outcome: Outcomes
-    ) -> tuple[int, int]:
-        """Returns the size, and how many rows were refused, were left out, or only counted devices."""
-        results, add_result = answers.results, messages.add_result
-        units = shard.entry.units
-        size = unserved = 0
-        ops = reply.ops[reply.at :] if reply.at else reply.ops
-        for op, result in zip(ops, outcome, strict=False):
-            if isinstance(result, HoldfastError):
-                results.add(sequence=op.sequence, error=messages.error_message(result))
-                self._count_error(result.reason)
-                self._count_refusal(reply, result.reason, result.field, rows := row_count((op,)))
-                unserved += rows
-            elif op[KIND_AT] <= PUT and not result[ERROR_AT]:
-                # The hot path: a successful Get or Put, inlined.
-                value = result[VALUE_AT]
-                results.add(
-                    sequence=op[SEQUENCE_AT], revision=result[REVISION_AT], value=value, ttl_ms=result[TTL_AT]
-                )
-                size += 24 if value is None else 24 + len(value)
-            else:
-                size += add_result(results, op[SEQUENCE_AT], result, units)
-                if result[ERROR_AT]:
-                    self._count_error(result[ERROR_AT])
-                    if result[ERROR_AT] not in ANSWERS:
-                        self._count_refusal(reply, result.error, result.field, rows := row_count((op,)))
-                        unserved += rows
-                elif op.many is not None and result.many is not None:
-                    unserved += len(op.many.keys) - len(result.many.revisions) + len(result.many.errors)
-                    for row in result.many.errors:
-                        self._count_refusal(reply, row.error, row.field)
-                elif op.feature and result.page is not None and result.page.is_count:
-                    unserved += 1  # or an open console would make an idle fleet look busy and slow
-        reply.at += len(outcome)
-        return size, unserved
-
     # ---- room -----------------------------------------------------------------------
 
-    def _wait_for_memory(self, reply: Reply) -> None:
-        now, outcome = self._context.now(), reply.outcome
+    def _set_back(self, reply: Reply) -> None:
+        """Lets other results pass the next one of the first reply, which needs memory."""
+        if _put_last(reply):
+            return
+        self._replies.popleft()
+        now = self._context.now()
         # The results of a write exist since it was applied, so it cannot be refused any more.
-        left_s = outcome.deadline - now if isinstance(outcome, Read) else math.inf
+        left_s = reply.ends_at - now if isinstance(reply, Read) else math.inf
         refuse_at = now + limits.WAIT_SHARE * left_s
         self._large.append((reply, refuse_at))
         if self._check is not None and refuse_at < self._check_at:
@@ -314,16 +367,11 @@ class Answers:
         self._check_later(min((refuse_at for _, refuse_at in self._large), default=math.inf))
 
 
-def _is_at_page(reply: Reply) -> bool:
-    return isinstance(reply.outcome, Read) and reply.ops[reply.at].kind in (SCAN, TAKE)
-
-
 def _put_last(reply: Reply) -> bool:
     """Moves a large read behind the others of its batch, which may be small. False: none is left."""
-    last = len(reply.ops) - 1 - reply.large
-    if not isinstance(reply.outcome, Read) or reply.at >= last:
+    if not isinstance(reply, Read) or reply.at >= (last := len(reply.ops) - 1 - reply.large):
         return False
-    ops = reply.outcome.ops  # the same list as `reply.ops`
+    ops = reply.ops
     ops[reply.at], ops[last] = ops[last], ops[reply.at]
     reply.large += 1
     return True

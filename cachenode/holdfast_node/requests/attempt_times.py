@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
-from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.requests.batch import Reply, time_spent
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Reply
 from holdfast_node.requests.request import Request, RequestBatch
 from holdfast_node.tracing import slow
 
@@ -28,12 +26,12 @@ class AttemptTimes:
         batch.spans[request.op.sequence] = [span for span in spans if span is not None]
 
     def note_answer(
-        self, request: Request, batch: RequestBatch, reply: Reply | None, result: pb.Result
+        self, request: Request, batch: RequestBatch, reply: Reply | None, failure: HoldfastError | None
     ) -> None:
         """reply: of this node's executor; None: the batch was forwarded."""
         now = self._context.now()
         if not request.is_over:
-            reason = wire.failure(result.error).reason.name if result.HasField("error") else ""
+            reason = failure.reason.name if failure else ""
             self.note_attempt(request, batch, reply, reason, now)
         elif reply is not None and now >= request.call.deadline:
             # It has expired before its batch. Only this reply shows what it was waiting for.
@@ -46,13 +44,10 @@ class AttemptTimes:
         context, call = self._context, request.call
         began = batch.began if reason and request.is_retried else call.waits_since
         spans = batch.spans.pop(request.op.sequence, []) if batch.spans else []
-        if request.asked.is_once and not reason:
-            for span in call.spans:  # rows of columns are answered without `Handlers`
-                span.ended = ended
         is_listed = context.slow.admits(batch.namespace, began, ended)
         if not (is_listed or spans):
             return
-        parts = reply.parts(ended) if reply else [(slow.QUEUE, batch.began), (slow.FORWARD, ended)]
+        parts = time_spent(reply, ended) if reply else [(slow.QUEUE, batch.began), (slow.FORWARD, ended)]
         timed = request.timed(reason, began, slow.within(parts, batch.began, ended))
         if context.tracer is not None:
             for span in spans:
@@ -66,7 +61,7 @@ class AttemptTimes:
     def note_failure(self, request: Request, failure: HoldfastError) -> None:
         """Lists a slow request that ends after no attempt or several. A single one has been listed."""
         began, now = request.call.waits_since, self._context.now()
-        if request.attempt_count == 1 and not request.call.was_tried:
+        if request.attempt_count == 1:
             return
         if self._context.slow.admits(request.asked.namespace, began, now):
             parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]

@@ -99,7 +99,6 @@ class Call:
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         needs_majority: it has the header `holdfast-majority`, so a node outside the majority refuses it.
         stream: of a streaming method.
-        was_tried: an attempt has failed on the short path of gets, or as a row of columns.
         waits_since: `began`, or earlier if it is a step of a call that has waited before.
         traceparent, tracestate: the headers, unchecked.
         spans: of the traced calls that it serves; most have none.
@@ -126,7 +125,6 @@ class Call:
         "traceparent",
         "tracestate",
         "waits_since",
-        "was_tried",
     )
     stream: Stream
 
@@ -138,7 +136,7 @@ class Call:
         if allowed_s > _MAX_S:  # noqa: PLR1730 - min() costs more, and this is a hot path
             allowed_s = _MAX_S
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
-        self.is_forwarded = self.is_repeated = self.was_tried = self.is_over = self.needs_majority = False
+        self.is_forwarded = self.is_repeated = self.is_over = self.needs_majority = False
         self.is_admitted = False
         self.paused_s = 0.0
         self.traceparent = self.tracestate = b""

@@ -223,10 +223,16 @@ class Caller:
         name = f"{claim.name}/{quote(found.device, safe='')}" if found.device else found.name
         return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
-    def batch_key(self, namespace: str) -> tuple[str, str, str]:
-        """Callers with the same key have the same permissions and audit records. It begins with `vouched`."""
-        is_audited = self._gate.is_active and self._gate.settings_of(namespace).audit_writes
-        return self.vouched(), self.claim.keys, self._credentials.peer if is_audited else ""
+    @cached_property
+    def batch_key(self) -> tuple[object, ...]:
+        """Callers with equal keys pass and fail the same checks. Raises as `claim`."""
+        checked_by = self._clearance and self._clearance.version
+        return *self.claim, self._is_cleared, checked_by, self.is_node, self.is_local
+
+    def is_audited_like(self, other: Caller, namespace: str) -> bool:
+        """Whether the audit log would say the same of their writes, given equal `batch_key`s."""
+        is_same_peer = self._credentials.peer == other._credentials.peer
+        return is_same_peer or not self._gate.settings_of(namespace).audit_writes
 
     # ---- checks ----
 
@@ -303,10 +309,6 @@ class Caller:
         """The prefixes that it may read and write. Records nothing."""
         grants = self._gate.identify(self.claim).grants
         return KeyRights() if grants is None else grants.to_keys(namespace)
-
-    def readable(self, namespace: str) -> tuple[bytes, ...]:
-        """The prefixes that it may read now. See `usable`."""
-        return self.usable(namespace).read
 
     def usable(self, namespace: str) -> KeyRights:
         """The prefixes that it may read and write now; none if `check` must decide. Records nothing."""

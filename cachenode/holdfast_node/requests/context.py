@@ -15,6 +15,7 @@ from holdfast.units import HASH_BYTES
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import AccessTable
+from holdfast_node.cache.op import Op
 from holdfast_node.listeners import Listeners
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
@@ -145,6 +146,15 @@ class NodeContext:
     def caller(self, credentials: Credentials) -> Caller:
         """The caller that has shown these credentials."""
         return Caller(self.gate, credentials, self.is_node_proof)
+
+    def denial(self, caller: Caller, namespace: str, op: Op) -> HoldfastError | None:
+        """Returns the error if the caller has no permission for the operation."""
+        try:
+            if self.gate.is_active:
+                caller.check(namespace, op, self.key_offset(namespace))
+        except HoldfastError as denial:
+            return denial.with_traceback(None)
+        return None
 
     def count_refusal(self, namespace: str, refusal: HoldfastError, operations: int = 1) -> None:
         """Counts a refusal that a client receives. `Answers` and the gateway count those that pass them."""

@@ -7,6 +7,8 @@ unknown outcome.
 
 from __future__ import annotations
 
+import itertools
+
 from holdfast._shared import retry, system
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -21,19 +23,13 @@ class OwnSession:
 
     def __init__(self) -> None:
         self.id = system.random_bytes(limits.SESSION_ID_BYTES)
-        self._sequence = 0
+        self.sequences = itertools.count(1)
         self._under_way: dict[int, None] = {}  # ascending
 
     @property
     def answered_below(self) -> int:
         """Shards may forget the writes with lower sequences."""
         return next(iter(self._under_way), 0)
-
-    def take(self, count: int = 1) -> int:
-        """The first of so many unused sequences."""
-        first = self._sequence + 1
-        self._sequence += count
-        return first
 
     def keep(self, sequence: int) -> None:
         """Makes shards remember the write until `release`. Keep sequences in ascending order."""

@@ -159,39 +159,16 @@ def sequences_of(operations: Iterable[bytes]) -> list[int]:
 # ---- results ----------------------------------------------------------------------
 
 
-def add_result(results: Any, sequence: int, result: OpResult, units: Units | None = None) -> int:
-    """Appends a result to a repeated field of Result. Returns its approximate size in bytes."""
-    failed, revision, value, number, ttl_ms, deleted, more, page, txn, *_ = result
-    if failed:
-        problem = error_message(error_of(result))
-        results.add(sequence=sequence, error=problem, revision=revision)
-        return 128
-    if result.many is not None:
+def add_result(results: Any, sequence: int, result: OpResult, units: Units | None = None) -> None:
+    """Appends a result to a repeated field of Result."""
+    added = results.add(sequence=sequence, revision=result.revision)
+    if result.error:
+        added.error.CopyFrom(error_message(error_of(result)))
+    elif result.many is not None:
         revisions, values, ttls, refused = result.many
         errors = [error_message(error_of(row)) for row in refused]
-        results.add(
-            sequence=sequence,
-            many={"revisions": revisions, "values": values, "ttl_ms": ttls, "errors": errors},
-        )
-        return 16 * len(revisions) + sum(map(len, values)) + 128 * len(errors)
-    if page is None and txn is None and result.changes is None:
-        # Puts, gets and similar operations. None and 0 take no bytes on the wire.
-        if number or deleted or more:
-            results.add(
-                sequence=sequence,
-                revision=revision,
-                value=value,
-                number=number,
-                ttl_ms=ttl_ms,
-                deleted=deleted,
-                more=more,
-                next=result.next,
-            )
-        else:
-            results.add(sequence=sequence, revision=revision, value=value, ttl_ms=ttl_ms)
-        return 24 if value is None else 24 + len(value)
-    added = results.add(sequence=sequence, revision=revision)
-    if page is not None:
+        added.many.CopyFrom(pb.ManyResults(revisions=revisions, values=values, ttl_ms=ttls, errors=errors))
+    elif (page := result.page) is not None:
         add = added.page.items.add
         for item in page.items:
             key = item.key if units is None else units.key_at(item.key)
@@ -199,14 +176,17 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
         added.page.next = page.next
         added.page.SetInParent()
         added.page.device_tally = page.device_tally
-        return max(page.examined_bytes, int(added.ByteSize()))
-    if result.changes is not None:
+    elif result.changes is not None:
         _fill_changes(added.changes, result.changes, units)
-    if txn is not None:
-        added.txn.succeeded = txn.succeeded
-        for step in txn.results:
+    elif result.txn is not None:
+        added.txn.succeeded = result.txn.succeeded
+        for step in result.txn.results:
             add_result(added.txn.results, 0, step)
-    return int(added.ByteSize())
+    else:
+        added.number, added.ttl_ms = result.number, result.ttl_ms
+        added.deleted, added.more, added.next = result.deleted, result.more, result.next
+        if result.value is not None:
+            added.value = result.value
 
 
 def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:

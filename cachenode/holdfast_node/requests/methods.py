@@ -15,8 +15,6 @@ Handler = Callable[[Any, Call], Awaitable[Any]]
 Done = Callable[[bytes | Exception], None]
 QuickHandler = Callable[[Any, Call, Done], None]
 """Of a unary method that needs no task. It passes the encoded response or the error to `Done`, or raises."""
-General = Callable[[bytes, Call], None]
-"""Serves a request that is still bytes, in the usual way."""
 
 
 class Method(NamedTuple):
@@ -26,7 +24,7 @@ class Method(NamedTuple):
         path: /package.Service/Method.
         serve: a Handler, or with `is_quick` a QuickHandler. None: the port has no such method.
         request: its message class; None: it takes a stream.
-        shortcut: of a quick method. It gets the request first, and finishes the call or passes it on.
+        takes_bytes: its QuickHandler decodes the request itself.
         refusal: of a write that gRPC clients may retry. It makes the status for an error.
     """
 
@@ -36,7 +34,7 @@ class Method(NamedTuple):
     takes_stream: bool
     gives_stream: bool
     is_quick: bool = False
-    shortcut: Callable[[bytes, Call, General], None] | None = None
+    takes_bytes: bool = False
     refusal: Callable[[Any, Call, HoldfastError], StatusError] | None = None
 
 

@@ -152,7 +152,7 @@ class PeerLink(Link):
         if not self._has_frame():
             return b""
         batch = self._waiting.popleft()
-        operations = batch.start(self._owner.now())
+        operations = [request.encoded() for request in batch.start(self._owner.now())]
         if not operations:
             self._close_if_unused()
             return b""
@@ -200,7 +200,7 @@ class PeerLink(Link):
             if (stamp_ms := answers.stamp_ms) and (group := answers.token.group):
                 owner.clocks.learn(group, stamp_ms, now_ms)
             batch.sender.on_answers(batch, answers, is_large=is_large)
-            if batch.is_answered():
+            if not batch.requests:
                 del self._sent[batch.tag]
                 self._frame_answered(more_wait=bool(self._waiting))
         self._close_if_unused()
@@ -208,7 +208,7 @@ class PeerLink(Link):
     def _untagged(self, answers: pb.Answers) -> RequestBatch | None:
         """The frame that a node of an earlier release has answered."""
         sequence = answers.results[0].sequence if answers.results else 0
-        return next((batch for batch in self._sent.values() if batch.awaits(sequence)), None)
+        return next((batch for batch in self._sent.values() if sequence in batch.requests), None)
 
     def _close_if_unused(self) -> None:
         if self.session != self._owner.session and not (self._sent or self._waiting):

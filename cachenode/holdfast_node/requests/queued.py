@@ -1,47 +1,142 @@
-"""Tells the queues of tenants what operations are, before they are decoded, and what answers return."""
+"""Operations that wait in the queue of their tenant, which starts or refuses them in order, in pieces."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Sequence
+from typing import Final, Generic, Protocol, TypeVar
 
+from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.op import DELETE, TOUCH, Op
+from holdfast_node.quotas.tenants.queue import CALL_COST, KEY_COST_BYTES, PIECE_COST, Piece, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
-_UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
+REFUSAL_COST: Final = 32
+"""Of one response of a stream that has errors, as a queue counts costs."""
+_UPKEEP: Final = {DELETE: Upkeep.DELETE, TOUCH: Upkeep.RENEWAL}
+
+Item = TypeVar("Item")
 
 
-def upkeep_of(operation: pb.Operation) -> Upkeep | None:
+class Source(Protocol[Item]):
+    """A frame, whose items are encoded operations, or calls that have arrived together."""
+
+    def is_wanted(self, item: Item, /) -> bool:
+        """Whether somebody still waits for its result."""
+
+    def decode(self, item: Item, /) -> tuple[Op | DecodeError, int]:
+        """Returns its operation and its size in bytes."""
+
+    def divide(self, item: Item, keys_max: float, bytes_max: float, /) -> Sequence[Item]:
+        """Returns smaller items to take its place if it is too large for a piece, and otherwise nothing."""
+
+    def start_piece(self, items: list[Item], ops: list[Op | DecodeError], piece: Piece, /) -> None:
+        """Starts the items, and ends the piece when they are answered."""
+
+    def refuse_piece(self, items: list[Item], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
+        """Answers the items with the refusal."""
+
+
+class QueuedBatch(Work, Generic[Item]):
+    """The items of one source. Decoded, they may take many times the memory, so that waits for their turn.
+
+    Attributes:
+        left: how many have neither started nor been refused.
+    """
+
+    def __init__(
+        self, source: Source[Item], items: Sequence[Item], size_bytes: int, now: float, deadline: float
+    ) -> None:
+        super().__init__(len(items), size_bytes, now, deadline)
+        self.left = len(items)
+        self._source = source
+        self._items = items
+        self._taken: tuple[list[Item], list[Op | DecodeError]] = [], []
+
+    def drop(self) -> None:
+        """Forgets the items. Those that still wait get no answer."""
+        self._items, self.left = (), 0
+
+    def is_over(self) -> bool:
+        while self.left and not self._source.is_wanted(self._items[-self.left]):
+            self.left -= 1
+        return not self.left
+
+    def upkeep(self) -> Upkeep | None:
+        op, _ = self._source.decode(self._items[-self.left])
+        return upkeep_of(op)
+
+    def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
+        if parts := self._source.divide(self._items[-self.left], keys_max, bytes_max):
+            self._items = [*parts, *self._items[len(self._items) - self.left + 1 :]]
+            self.left = len(self._items)
+        if self.unary is not None:
+            keys_max = min(keys_max, PIECE_COST // CALL_COST)
+        items, ops = self._taken
+        while self.left:
+            item = self._items[-self.left]
+            if not self._source.is_wanted(item):
+                self.left -= 1
+                continue
+            op, size_bytes = self._source.decode(item)
+            keys_max -= 1 if not isinstance(op, Op) or op.key else _keys_of(op)
+            bytes_max -= size_bytes
+            if items and (keys_max < 0 or bytes_max < 0):
+                break
+            self.left -= 1
+            items.append(item)
+            ops.append(op)
+        self.calls = 1 if self.unary is None else len(items)
+        return [op for op in ops if isinstance(op, Op)]
+
+    def start(self, piece: Piece) -> None:
+        (items, ops), self._taken = self._taken, ([], [])
+        self._source.start_piece(items, ops, piece)
+
+    def refuse(self, problem: HoldfastError) -> int:
+        """Calls are refused one at a time, so that each gets its own time to return."""
+        items: list[Item] = []
+        ops: list[Op | DecodeError] = []
+        cost = 0.0
+        while self.left and cost < (PIECE_COST if self.unary is None else 1):
+            item = self._items[-self.left]
+            op, size_bytes = self._source.decode(item)
+            if items and upkeep_of(op):
+                break
+            self.left -= 1
+            items.append(item)
+            ops.append(op)
+            rows = len(op.many.keys) if isinstance(op, Op) and op.many else 1
+            cost += rows + size_bytes / (4 * KEY_COST_BYTES)  # its bytes are only copied
+        self._source.refuse_piece(items, ops, problem)
+        return REFUSAL_COST + int(cost) if self.unary is None else CALL_COST
+
+
+def upkeep_of(op: Op | DecodeError) -> Upkeep | None:
     """A delete or a touch, also in a small transaction: locks are kept and released so.
 
     A transaction may have one touch, or any number of deletes, which cost no more than that of a range.
     """
-    kind = operation.WhichOneof("kind")
-    if kind == "txn":
-        txn = operation.txn
+    if not isinstance(op, Op):
+        return None
+    if (txn := op.txn) is not None:
         is_simple = txn.then and not txn.otherwise and len(txn.compares) <= UPKEEP_COMPARES_MAX
-        if is_simple and (len(txn.then) == 1 or all(step.HasField("delete") for step in txn.then)):
-            kind = txn.then[0].WhichOneof("kind")
-    return _UPKEEP.get(kind or "")
+        if is_simple and (len(txn.then) == 1 or all(step.kind == DELETE for step in txn.then)):
+            op = txn.then[0]
+    return _UPKEEP.get(op.kind)
 
 
-def keys_of(operation: pb.Operation) -> int:
-    """About how many keys it touches."""
-    if operation.key:
-        return 1
-    match operation.WhichOneof("kind"):
-        case "put_many":
-            return len(operation.put_many.keys)
-        case "get_many":
-            return len(operation.get_many.keys)
-        case "txn":
-            return len(operation.txn.then) + len(operation.txn.otherwise)
-        case "scan":
-            return operation.scan.limit or limits.SCAN_ITEMS_DEFAULT
-    return limits.DELETE_KEYS_MAX
+def _keys_of(op: Op) -> int:
+    """About how many keys an operation without a single key touches."""
+    if op.many is not None:
+        return len(op.many.keys)
+    if op.txn is not None:
+        return len(op.txn.then) + len(op.txn.otherwise)
+    return op.limit or limits.DELETE_KEYS_MAX
 
 
 def returned_bytes(results: Iterable[pb.Result]) -> int:

@@ -18,7 +18,6 @@ from typing import Final
 
 from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard as MapEntry
-from holdfast.types import Level
 
 from holdfast_node.cache.op import Op
 from holdfast_node.requests.context import NodeContext
@@ -47,32 +46,32 @@ class ReplicaChoice:
         self._context = context
         self._is_unresponsive = is_unresponsive
 
-    def next_address(self, request: Request, shard: Shard | None) -> str:
-        """The address for the next attempt. Starts a new round if all replicas have been asked."""
+    def next_address(self, request: Request, shard: Shard | None, leaders: dict[int | None, str]) -> str:
+        """The address for the next attempt. Starts a new round if all replicas have been asked.
+
+        leaders: caches the address for each leader, among requests that are routed together.
+        """
         if request.call.is_forwarded:
             return LOCAL
         if request.attempts is None and shard is not None:
-            # The short path has just found that the local replica cannot prove a linearizable read.
-            is_behind = request.call.was_tried and request.op.level == Level.LINEARIZABLE
-            needs_leader = request.is_write or is_behind
-            return self.address_of_leader(shard.leader) if needs_leader and not shard.moved else LOCAL
+            if not request.is_write or shard.moved is not None:
+                return LOCAL
+            if (leader := shard.leader) not in leaders:
+                leaders[leader] = self._address_of_leader(leader)
+            return leaders[leader]
         untried = self.untried(request, shard)
         if not untried:
             request.tried = ()
             untried = self.untried(request, shard)
         return next(iter(untried), LOCAL)
 
-    def address_of_leader(self, leader: int | None) -> str:
+    def _address_of_leader(self, leader: int | None) -> str:
         """The address that the local replica would name in its refusal, if that node seems alive."""
         context = self._context
         if not leader or leader == context.node or not context.is_connected(leader):
             return LOCAL
         address = context.address_of(leader)
         return LOCAL if leader in context.unreachable or self._is_unresponsive(address) else address
-
-    def best_replica(self, entry: MapEntry) -> str:
-        """The address for a first attempt at a shard that has no replica here."""
-        return next(iter(self._addresses(entry, None, hint="")), LOCAL)
 
     def untried(self, request: Request, shard: Shard | None) -> list[str]:
         """The addresses that were not asked in this round, the best first."""

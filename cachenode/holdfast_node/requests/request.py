@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, Protocol
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Final, Protocol
 
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError
@@ -12,22 +14,27 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.op import Op
-from holdfast_node.quotas.tenants.queue import CALL_COST, Piece, Work
-from holdfast_node.quotas.tenants.rates import Upkeep
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.encoding.operations import decode, get_of
+from holdfast_node.cache.encoding.plain import get_fields
+from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
+from holdfast_node.cache.results import OpResult
+from holdfast_node.quotas.tenants.queue import Piece
 from holdfast_node.quotas.tenants.tenants import Tenant
+from holdfast_node.requests import messages, responses
+from holdfast_node.requests.batch import Batch, Reply
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Caller
-from holdfast_node.requests.executor import Batch, Reply
-from holdfast_node.requests.queued import upkeep_of
 from holdfast_node.requests.write_run import WriteRun
+from holdfast_node.shard.origin import Origin
 from holdfast_node.tracing import slow
 
 BATCH_OPERATIONS_MAX: Final = 256
 BATCH_BYTES: Final = limits.MIB
+_CACHED_BYTES_MAX: Final = 512
 
 
-class Asked(NamedTuple):
+@dataclass(slots=True, eq=False)
+class Asked:
     """What a unary call, or an operation of a forwarded frame, asks for.
 
     Attributes:
@@ -36,9 +43,9 @@ class Asked(NamedTuple):
         token: of a SESSION read, serialized.
         answered_below: of the request id.
         is_row: it is one of many in its call, whose handler counts the memory of the results.
-        is_once: it gets one attempt, because its caller has a way of its own to continue.
         encoded: the operation as a session's frame had it. It is sent unchanged, and so is its error.
         run: the writes of its key with which it must stay in order.
+        get_fields: the decoded options of `for_gets`; empty if they are invalid.
     """
 
     namespace: str
@@ -47,95 +54,151 @@ class Asked(NamedTuple):
     token: bytes = b""
     answered_below: int = 0
     is_row: bool = False
-    is_once: bool = False
     encoded: bytes = b""
     run: WriteRun[Request, RequestBatch] | None = None
+    get_fields: tuple[object, ...] | None = None
 
 
-class Answered(NamedTuple):
-    """A success: the result, and what it shares with the others of its shard and batch."""
+def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> Asked:
+    """Returns what gets with these options ask for, apart from their keys."""
+    options = get.SerializeToString()
+    if len(options) + len(namespace) > _CACHED_BYTES_MAX:
+        asked = _for_gets(namespace, options, is_row)
+    else:
+        asked = _for_frequent_gets(namespace, options, is_row)
+    return replace(asked, token=token) if token else asked
 
-    answers: pb.Answers
-    result: pb.Result
+
+def _for_gets(namespace: str, options: bytes, is_row: bool) -> Asked:
+    get = pb.Get.FromString(options)
+    try:
+        fields = get_fields(get)
+    except DecodeError:  # the gateway reports it, after it has checked the caller
+        fields = ()
+    return Asked(namespace, pb.Operation(get=get), is_row=is_row, get_fields=fields)
 
 
-Part = tuple[int, Call, Callable[[Answered | HoldfastError], None]]
-"""Some rows of columns: the number of the row after them, their call, and what receives their outcome."""
+_for_frequent_gets = lru_cache(maxsize=256)(_for_gets)
+
+
+@dataclass(slots=True)
+class Answered:
+    """A success. raw: an OpResult only for one of the VALUE_KINDS that this node has served itself."""
+
+    origin: Origin
+    raw: pb.Result | OpResult
+
+    @property
+    def result(self) -> pb.Result:
+        """The result as a message. Its sequence has no meaning."""
+        return pb.Result.FromString(self.encoded(0)) if isinstance(self.raw, OpResult) else self.raw
+
+    def encoded(self, sequence: int) -> bytes:
+        """The encoded result, under this sequence."""
+        if isinstance(self.raw, OpResult):
+            return responses.result(sequence, GET, self.raw)
+        self.raw.sequence = sequence
+        return self.raw.SerializeToString()
+
+
+Done = Callable[[Answered | HoldfastError], None]
+
+
+class Cohort:
+    """Requests that have arrived alike in one pass of the event loop.
+
+    Attributes:
+        key: what they have in common. Requests with equal keys may share a batch.
+        requests: those that have not ended.
+        tenant: set once they are admitted.
+        deadline: of their timer, a little after that of the earliest call.
+    """
+
+    __slots__ = ("_expire", "deadline", "key", "requests", "tenant")
+    deadline: float
+
+    def __init__(self, key: tuple[object, ...], expire: Callable[[Cohort], None]) -> None:
+        self.key = key
+        self.requests: dict[Request, None] = {}
+        self.tenant: Tenant | None = None
+        self._expire = expire
+
+    def late(self) -> None:
+        self._expire(self)
 
 
 class Request:
     """One operation, through all its attempts.
 
     Attributes:
-        data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with.
-        is_write: `op.is_write`, kept because each attempt reads it several times.
-        tenant: of its namespace. piece: None unless it has been started by the tenant's queue.
-        batch: of the present attempt; None between attempts.
-        deadline: of the timer, a little after that of the call.
+        key: of a get that shares its `asked`, which therefore has none.
+        data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with. Such a
+            get has no data, since it is encoded only for another node.
+        piece: set if the tenant's queue has started it.
+        entry, batch: the shard and the batch of the present attempt. There is no batch between attempts.
         attempts, tried, hint, moved_to: what its failed attempts have taught.
-        refused_in: the answers that had the error of its latest attempt.
+        refused_by: the replica that has refused its latest attempt.
     """
 
     __slots__ = (
-        "_expire",
-        "asked",
-        "attempt_count",
-        "attempts",
-        "batch",
-        "call",
-        "data",
-        "deadline",
-        "done",
-        "entry",
-        "hint",
-        "is_over",
-        "is_write",
-        "moved_to",
-        "op",
-        "piece",
-        "refused_in",
-        "restamps",
-        "rows",
-        "size_bytes",
-        "tenant",
-        "tried",
-        "units",
-    )
-    data: bytes
+        "asked", "attempt_count", "attempts", "batch", "call", "cohort", "data", "done", "entry", "hint",
+        "is_over", "is_write", "key", "moved_to", "op", "piece", "refused_by", "restamps", "size_bytes",
+        "tried", "units",
+    )  # fmt: skip
     op: Op
-    is_write: bool
     units: Units | None
     entry: MapEntry
-    tenant: Tenant
-    rows: int
+    cohort: Cohort
     size_bytes: int
-    deadline: float
 
-    def __init__(
-        self,
-        asked: Asked,
-        call: Call,
-        done: Callable[[Answered | HoldfastError], None],
-        expire: Callable[[Request], None],
-    ) -> None:
+    def __init__(self, asked: Asked, call: Call, done: Done, key: bytes = b"") -> None:
         self.asked = asked
         self.call = call
         self.done = done
-        self._expire = expire
-        self.is_over = False
+        self.key = key
+        self.data = b""
+        self.is_write = self.is_over = False
         self.piece: Piece | None = None
-        self.batch: RequestBatch | None = None
         self.attempts: Attempts | None = None
         self.tried: tuple[str, ...] = ()  # addresses, in this round
         self.hint = ""  # the address to ask next
         self.moved_to: MapEntry | None = None  # the newer shard that a refusal named
-        self.refused_in: pb.Answers | None = None
+        self.refused_by: Origin | None = None
+        self.batch: RequestBatch | None = None
         self.restamps = self.attempt_count = 0
+
+    def decode(self, sequence: int, units: Units | None) -> None:
+        """Sets `data`, `op` and `units`. Raises HoldfastError."""
+        asked, self.units = self.asked, units
+        if asked.get_fields is not None:
+            try:
+                self.op = get_of(sequence, self.key, asked.get_fields, units)
+                if not asked.get_fields:
+                    get_fields(asked.operation.get)  # raises what is wrong with them
+            except DecodeError as problem:
+                raise messages.refusal_of(problem) from None
+            return
+        if not asked.encoded:
+            asked.operation.sequence = sequence
+            messages.say_places(asked.operation, units)
+        self.data = asked.encoded or asked.operation.SerializeToString()
+        op = decode(self.data, units)
+        if not isinstance(op, Op):
+            raise messages.refusal_of(op)
+        self.op, self.is_write = op, not op.level
+
+    def encoded(self) -> bytes:
+        """The operation as another node receives it."""
+        if self.data:
+            return self.data
+        return pb.Operation(
+            sequence=self.op.sequence, key=self.key, get=self.asked.operation.get
+        ).SerializeToString()
 
     @property
     def is_retried(self) -> bool:
         """Whether an attempt has failed before the latest one."""
-        return self.attempt_count > 1 or self.call.was_tried
+        return self.attempt_count > 1
 
     def left_ms(self, now: float) -> int:
         """Until the deadline of its call."""
@@ -144,52 +207,16 @@ class Request:
     def timed(self, reason: str, began: float, parts: slow.Parts) -> slow.Timed:
         group, spans = self.entry.group if self.attempt_count else 0, self.call.spans
         kind, level, trace_id = slow.kind_of((self.op,)), self.op.level, spans[0].trace_id if spans else 0
-        return slow.Timed(self.asked.namespace, group, kind, self.rows, level, reason, began, parts, trace_id)
-
-    def late(self) -> None:
-        self._expire(self)
-
-
-class QueuedRequest(Work):
-    """A request that waits in the queue of its tenant, for its first attempt or its refusal."""
-
-    def __init__(
-        self,
-        request: Request,
-        now: float,
-        attempt: Callable[[Request], None],
-        refuse: Callable[[Request, HoldfastError], None],
-    ) -> None:
-        super().__init__(request.rows, request.size_bytes, now, request.call.deadline)
-        self._request, self._attempt, self._refuse = request, attempt, refuse
-        self.calls, self.unary = request.rows, request.op
-        self._has_left = False
-
-    def is_over(self) -> bool:
-        return self._has_left or self._request.is_over
-
-    def upkeep(self) -> Upkeep | None:
-        return upkeep_of(self._request.asked.operation)
-
-    def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:  # noqa: ARG002 - it is one operation
-        return (self._request.op,)
-
-    def start(self, piece: Piece) -> None:
-        self._has_left, self._request.piece = True, piece
-        self._attempt(self._request)
-
-    def refuse(self, problem: HoldfastError) -> int:
-        self._has_left = True
-        self._refuse(self._request, problem)
-        return CALL_COST * self.calls
+        return slow.Timed(self.asked.namespace, group, kind, 1, level, reason, began, parts, trace_id)
 
 
 class Sender(Protocol):
     """Receives the outcomes of its batches."""
 
-    def on_answers(
-        self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool, reply: Reply | None = None
-    ) -> None:
+    def expire(self, request: Request) -> None:
+        """Ends a request whose time is over."""
+
+    def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
         """Removes the operations with these results from the batch."""
 
     def on_lost(self, batch: RequestBatch, why: str) -> None:
@@ -202,61 +229,51 @@ class RequestBatch(Batch):
     Attributes:
         requests: those without an answer, by sequence.
         forwarded_for, forwarded_with: the caller, as this node vouches for it.
+        has_writes: its requests are writes. Otherwise all are reads.
         is_open: it has not left yet, so further requests can join it.
         is_started: its operations may have taken effect.
     """
 
     __slots__ = (
-        "address", "forwarded_for", "forwarded_with", "is_for_consumers", "is_open", "is_started",
-        "requests", "sender", "size_bytes",
+        "address", "forwarded_for", "forwarded_with", "has_writes", "is_for_consumers", "is_open",
+        "is_started", "requests", "sender", "size_bytes",
     )  # fmt: skip
 
     def __init__(
-        self,
-        sender: Sender,
-        address: str,
-        caller: Caller,
-        namespace: str,
-        session: bytes,
-        reply: Callable[[Reply], None],
+        self, sender: Sender, address: str, first: Request, session: bytes, reply: Callable[[Reply], None],
         began: float,
-    ) -> None:
-        super().__init__(caller, namespace, session, reply, began=began)
+    ) -> None:  # fmt: skip
+        caller, asked = first.call.caller, first.asked
+        super().__init__(caller, asked.namespace, session, reply, began=began, token=asked.token)
         self.sender = sender
         self.address = address
+        self.units = first.units
         self.forwarded_for = caller.vouched() if address else ""
         self.forwarded_with = caller.evidence() if address else ""
         self.requests: dict[int, Request] = {}
         self.size_bytes = 0
-        self.is_open = self.is_started = self.is_for_consumers = False
+        self.has_writes = first.is_write
+        self.is_for_consumers = first.op.kind in QUEUE_KINDS
+        self.is_open, self.is_started = True, False
 
     def has_room(self) -> bool:
         """Whether a further request can join it."""
         return self.is_open and len(self.requests) < BATCH_OPERATIONS_MAX and self.size_bytes < BATCH_BYTES
 
-    def start(self, now: float) -> list[bytes]:
-        """Returns the operations to carry out now. Their latest deadline becomes the batch's."""
-        for request in list(self.requests.values()):
-            if request.is_write and not request.is_over and request.call.is_given_up(now):
-                request.late()
+    def start(self, now: float) -> list[Request]:
+        """Returns the requests to carry out now. Their latest deadline becomes the batch's."""
+        for request in list(self.requests.values()) if self.has_writes else ():
+            if not request.is_over and request.call.is_given_up(now):
+                self.sender.expire(request)
         self.is_started = True
         live = [request for request in self.requests.values() if not request.is_over]
         if len(live) < len(self.requests):
             self.requests = {request.op.sequence: request for request in live}
         self.deadline = max([request.call.deadline for request in live], default=0.0)
-        return [request.data for request in live]
+        return live
 
     def is_behind(self) -> bool:
         """Whether the cancellation of one of its writes may be waiting in a socket."""
-        return any(
-            request.is_write and not request.is_over and request.call.is_behind
-            for request in self.requests.values()
+        return self.has_writes and any(
+            not request.is_over and request.call.is_behind for request in self.requests.values()
         )
-
-    def awaits(self, sequence: int) -> bool:
-        """Whether it has this operation, and no result for it."""
-        return sequence in self.requests
-
-    def is_answered(self) -> bool:
-        """Whether it awaits no result."""
-        return not self.requests

@@ -14,24 +14,22 @@ from functools import cached_property
 from typing import Final
 
 COLLECT: Final = 0
-"""The short paths sort their gets by shard, and their writes by node."""
+"""The gateway admits the requests that have arrived, and sorts them by node."""
 START: Final = 1
-"""The gateway's batches go to the executor, or to a link. Those of the short path have left in COLLECT."""
+"""The gateway's batches go to the executor, or to a link."""
 REPLICATE: Final = 2
 """Raft has its turn."""
 ANSWER: Final = 3
 """Replies become responses."""
 SEND: Final = 4
 """Connections write their output."""
-COUNT: Final = 5
-"""Statistics are updated. No caller waits for that."""
 
 
 class Stages:
     """See the module docstring."""
 
     def __init__(self) -> None:
-        self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(COUNT + 1)]
+        self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(SEND + 1)]
         self._is_due = False
 
     @cached_property

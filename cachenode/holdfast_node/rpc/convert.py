@@ -25,9 +25,8 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
-from holdfast_node.cache.encoding.operations import decode_each, decode_operation, decode_operations
+from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace.history import Event
-from holdfast_node.cache.op import Op
 from holdfast_node.requests.field_count import TooManyFieldsError, parse
 from holdfast_node.requests.messages import entry_bytes, error_message, invalid, refusal_of, say_places
 from holdfast_node.shard.watch_hub import Encode
@@ -89,14 +88,6 @@ def frame_of(data: bytes) -> private.RawStreamRequest:
         return private.RawStreamRequest.FromString(data)
     except WireError as problem:
         raise _unparsed(problem, "a holdfast.v1.StreamRequest") from None
-
-
-def operation_of(data: bytes, units: Units | None = None) -> Op | DecodeError:
-    """Decodes and validates one operation of a frame."""
-    try:
-        return decode_operations((parse(pb.Operation, data),), (data,), units)[0]
-    except WireError:
-        return decode_each((data,), units)[0]
 
 
 def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastError | None:

@@ -17,8 +17,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import PUSHBACK_KEY, Call, Code, StatusError, Trailers
-from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.call import PUSHBACK_KEY, Code, StatusError, Trailers
 from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
@@ -141,12 +140,3 @@ def _cut(text: str) -> str:
     if len(data) <= MESSAGE_BYTES_MAX:
         return data.decode()
     return data[: MESSAGE_BYTES_MAX - 3].decode(errors="ignore") + "..."
-
-
-def fail(context: NodeContext, method: str, call: Call, problem: HoldfastError) -> None:
-    """Ends a call that `Handlers` does not finish, and counts it. method: as the metrics name it."""
-    context.traffic.called(method, context.now() - call.began)
-    context.traffic.failed(problem.reason)
-    for span in call.spans:
-        span.ended, span.error = context.now(), problem.reason.name
-    call.finish(status_of(problem))

@@ -5,7 +5,6 @@ defect. It is logged with its stack and answered with INTERNAL and an unknown ou
 have done part of its work.
 
 A handler runs in a task, which is cancelled when the call ends. Quick methods start without one.
-A method with a shortcut gets the unparsed request first; its argument `general` leads back here.
 """
 
 from __future__ import annotations
@@ -56,7 +55,6 @@ class Handlers:
         self._gate = context.gate
         self._methods = {method.path.encode(): method for method in methods}
         self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
-        self._general = {method.path: partial(self._start_quick, method) for method in self._methods.values()}
         self._may_have_rights = config.tls is not None
         self._audits_always = config.audit.always
         self._open = {"health": config.open_health, "reflection": config.open_reflection}
@@ -90,10 +88,7 @@ class Handlers:
                 self._finish(method, call, problem.under(Outcome.UNKNOWN) if is_in_doubt else problem)
                 return
         if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
-            if method.shortcut is None or call.caller.has_node_secret:
-                self._start_quick(method, data, call)
-            else:
-                method.shortcut(data, call, self._general[method.path])
+            self._start_quick(method, data, call)
         elif method.serve is None:
             call.finish(errors.unimplemented(method.path))
         else:
@@ -130,7 +125,7 @@ class Handlers:
     def _start_quick(self, method: Method, data: bytes, call: Call) -> None:
         done = partial(self._finish, method, call)
         try:
-            method.serve(convert.parsed(method.request, data), call, done)
+            method.serve(data if method.takes_bytes else convert.parsed(method.request, data), call, done)
         except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
             done(problem)
 

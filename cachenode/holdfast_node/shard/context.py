@@ -7,12 +7,14 @@ from typing import Protocol
 
 from holdfast.errors import HoldfastError
 
+from holdfast_node.cache.op import Op
 from holdfast_node.cache.policy import MemoryBound
 from holdfast_node.cache.results import Page
 from holdfast_node.eviction.driver import Replica
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver
+from holdfast_node.shard.hot_keys import HotKeys
 
 FilterPage = Callable[[bytes, Page, int, int], Page]
 """Filters a scan's page: (its search, the page, the group's time, where a key starts in a place).
@@ -28,6 +30,9 @@ class ShardContext(Replica, Protocol):
     def cluster_level(self) -> int: ...
     @property
     def memory_bound(self) -> MemoryBound: ...
+    @property
+    def hot_reads(self) -> HotKeys: ...
+    def count_load(self, ops: list[Op], hot_keys: HotKeys, now: float) -> None: ...
     def expect_readers(self) -> None: ...
     def refusal_of_growth(self) -> HoldfastError | None: ...
     @property

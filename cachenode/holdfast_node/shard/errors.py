@@ -89,7 +89,7 @@ class CircuitBreaker:
         self._group = group
         self.entry = entry
         self._clock = clock
-        self._open_since: float | None = None
+        self.open_since: float | None = None
         # The number of leader changes when it opened. If it differs later, this is another loss of the
         # quorum.
         self._leader_changes = 0
@@ -101,16 +101,12 @@ class CircuitBreaker:
             return stopped(group)
         now = self._clock.monotonic()
         if group.has_quorum():
-            self._open_since = None
-        elif self._open_since is None or self._leader_changes != group.leader_changes:
-            self._open_since, self._leader_changes = now, group.leader_changes
-        elif now - self._open_since > NO_QUORUM_AFTER:
+            self.open_since = None
+        elif self.open_since is None or self._leader_changes != group.leader_changes:
+            self.open_since, self._leader_changes = now, group.leader_changes
+        elif now - self.open_since > NO_QUORUM_AFTER:
             return error(
                 Reason.NO_QUORUM,
                 f"this replica knows no leader of group {self.entry.group} that a majority confirms",
             )
         return not_leader(self.entry, group.leader)
-
-    def close(self) -> None:
-        """Call when a majority has just answered."""
-        self._open_since = None

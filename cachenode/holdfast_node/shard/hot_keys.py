@@ -36,15 +36,8 @@ class HotKeys:
         self._skip = 0
         self._random = random.Random(0)  # a fixed step would always miss a key of a loop
 
-    def count(self, ops: Sequence[Op], rows: int, now: float) -> None:
-        """Samples operations. rows: how many they are, see `row_count`."""
-        if self._skip < rows or now - self._began >= WINDOW_S:
-            self.count_keys(row_keys(ops), now)
-        else:
-            self._skip -= rows
-
-    def count_keys(self, keys: Sequence[bytes], now: float) -> None:
-        """As `count`, for the key of each row."""
+    def count(self, keys: Sequence[bytes], now: float) -> None:
+        """Samples the keys of some operations; see `row_keys`."""
         if now - self._began >= WINDOW_S:
             self._end_window(now)
         while self._skip < len(keys):
@@ -77,8 +70,10 @@ def row_keys(ops: Sequence[Op]) -> list[bytes]:
     """One key for each row: the first of a transaction, b'' for a range."""
     keys: list[bytes] = []
     for op in ops:
-        if op.many is not None:
+        if op.key:
+            keys.append(op.key)
+        elif op.many is not None:
             keys += op.many.keys
         else:
-            keys.append(op.key if op.txn is None else op.keys()[0])
+            keys.append(b"" if op.txn is None else op.keys()[0])
     return keys

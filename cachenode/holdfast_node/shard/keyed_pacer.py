@@ -97,13 +97,9 @@ class KeyedPacer:
         """Whether a write has had to wait within RECENT_S."""
         return self._shard.clock.monotonic() < self._slowed_at + RECENT_S
 
-    def ignores(self, session: bytes) -> bool:
-        """Whether the frames of this session pass without being counted."""
-        return not session.startswith(IDEMPOTENT) or self._shard.state.sessions.byte_count < self._quiet_bytes
-
     def admits(self, session: bytes, ops: Sequence[Op]) -> bool:
         """Whether a frame of any session may be proposed now. Ask once; if not, pass it to `hold`."""
-        if self.ignores(session):
+        if not session.startswith(IDEMPOTENT) or self._shard.state.sessions.byte_count < self._quiet_bytes:
             return True
         size_bytes = record_bytes(self._shard.state, session, ops)
         if not size_bytes or not self._serves():

@@ -1,8 +1,8 @@
-"""The general path of one shard's reads. A frame's operations of the same level are served together.
+"""The reads of one shard. A frame's operations of the same level are served together.
 
 Every read goes through these steps. Only step 2 depends on the level.
 
-1. `read` refuses it if the replica has stopped, if the shard is sealed (except ANY), or if the replica has
+1. `start` refuses it if the replica has stopped, if the shard is sealed (except ANY), or if the replica has
    just restarted and may lack acknowledged writes (SESSION and ANY).
 2. It waits until the applied state is fresh enough:
    - LINEARIZABLE: until a read round has confirmed the leader, and then until the index of that round is
@@ -15,16 +15,15 @@ Every read goes through these steps. Only step 2 depends on the level.
      LINEARIZABLE (on the leader, or if the client allows it with or_linearizable) or is refused.
    - ANY: no wait.
 3. It waits for the writes of its own frame that name the same keys (`after`).
-4. `take` reads the values from the state. Without `ready` this happens immediately. With `ready` the caller
-   takes them in pieces, when it has room: values may be large and clients slow, so a waiting read holds keys
-   but no values. Each piece shows the state at the moment when it is taken.
+4. Its owner takes the values in chunks, when it has room. Values may be large and clients slow, so a waiting
+   read holds keys but no values. Each chunk shows the state at the moment when it is taken.
 
 Invariants:
 - No read returns a key whose deadline an applied stamp has reached, however many keys wait for their removal.
   A mirror also hides keys by its clock. So does strict_ttl, at every level but LINEARIZABLE.
 - Values are read in `take` only. It checks the seal again, for every level but ANY.
 - A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
-- Every `done` is called exactly once, by the read's deadline. Its errors are always *refused*.
+- A read is passed to its `on_settled` exactly once, by its deadline. Its errors are always *refused*.
 
 Callbacks on the node's loop thread, no asyncio: the simulator runs the same code.
 Source: docs/design/replication.md#reads; Raft thesis 6.4.
@@ -35,7 +34,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -44,14 +43,15 @@ from holdfast.types import Level
 from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
-from holdfast_node.cache.mirror.mirror_state import Served
 from holdfast_node.cache.op import GET, PAGED_KINDS, Op
-from holdfast_node.cache.results import VALUE_AT, OpResult, Page
+from holdfast_node.cache.operations import found
+from holdfast_node.cache.results import OpResult
 from holdfast_node.eviction.driver import EvictionDriver
 from holdfast_node.monitoring.read_sample import is_sampled
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft, not_leader, stopped
+from holdfast_node.shard.origin import Origin
 
 logger = logging.getLogger(__name__)
 
@@ -67,8 +67,9 @@ MISSED_BOUND_S = 5.0
 # A LINEARIZABLE read may return a key for this long after its deadline, unless strict_ttl is set. The leader
 # normally removes the key within that time, so few reads wait. Half of the promised 200 ms.
 EXPIRY_GRACE_MS = 100
-# For `take`: no limit.
-EVERYTHING = 2**62
+
+# Looking up a member of an enum costs as much as looking up a key.
+_LINEARIZABLE, _SESSION, _BOUNDED, _ANY = Level
 
 Results = list[OpResult | HoldfastError]
 
@@ -76,26 +77,6 @@ Results = list[OpResult | HoldfastError]
 def patience_until(now: float, deadline: float) -> float:
     """When a replica that is behind passes a read on."""
     return now + min(PATIENCE_S_MAX, (deadline - now) * PATIENCE_SHARE)
-
-
-class ReadAnswer(NamedTuple):
-    """The answer to the reads of one frame that asked for one level.
-
-    Attributes:
-        results: one for each operation, or for each operation of this piece. An error refuses one operation.
-        level: the level at which they were served.
-        applied_index: the index in the group's log up to which the state had been applied.
-        age_ms: upper bound of the state's age; None: not known.
-    """
-
-    results: Results
-    level: Level
-    applied_index: int
-    age_ms: int | None
-
-
-Done = Callable[[ReadAnswer | HoldfastError], None]
-Refused = Callable[[HoldfastError], None]
 
 
 class PrecedingWrites(Protocol):
@@ -107,55 +88,90 @@ class PrecedingWrites(Protocol):
 
 
 class Read:
-    """The reads of one frame at one level. Once it is ready, its owner takes the values."""
+    """The reads of one batch at one shard and level. They wait, and then they are ready or refused.
+
+    Attributes:
+        batch: whatever its owner knows it by.
+        after: the writes of that batch which it must see.
+        outcome: the refusal of the operations that have no results; None: there is none.
+        at: how many of `ops` have had their results.
+        large: how many at the end of `ops` are known to need memory for their results.
+        deadline, ends_at: how long it waits for its read round, and in all. Monotonic seconds.
+        age_ms, age_checked_at: of a BOUNDED read: the latest check of the state's age.
+    """
 
     __slots__ = (
-        "_owner", "after", "age_checked_at", "age_ms", "bound_ms", "by_lease", "deadline", "done", "level",
-        "ops", "ready", "settled", "taken", "token",
+        "_owner",
+        "after",
+        "age_checked_at",
+        "age_ms",
+        "at",
+        "batch",
+        "bound_ms",
+        "by_lease",
+        "deadline",
+        "ends_at",
+        "large",
+        "level",
+        "on_settled",
+        "ops",
+        "outcome",
+        "settled_at",
+        "shard",
+        "started_at",
+        "token",
     )  # fmt: skip
+    _owner: Reads
+    age_ms: int
+    age_checked_at: float
+    bound_ms: int
+    started_at: float
 
     def __init__(
-        self, owner: Reads, level: Level, ops: list[Op], token: Token | None, deadline: float,
-        done: Done | Refused, after: PrecedingWrites | None, ready: Callable[[Read], None] | None,
+        self, batch: Any, shard: Any, ops: list[Op], level: Level, deadline: float,
+        on_settled: Callable[[Read], None],
     ) -> None:  # fmt: skip
-        self._owner = owner
-        self.level = level
+        self.batch = batch
+        self.shard = shard
         self.ops = ops
-        self.token = token
-        self.deadline = deadline
-        self.done = done
-        self.after = after
-        self.ready = ready
-        # The next three are set for BOUNDED reads only: the bound, and the state's age when it was last
-        # checked.
-        self.bound_ms: int | None = None
-        self.age_ms: int | None = None
-        self.age_checked_at = 0.0
-        self.taken = 0  # how many operations have their results
-        self.settled = self.by_lease = False
+        self.level = level
+        self.deadline = self.ends_at = deadline
+        self.on_settled = on_settled
+        self.token: Token | None = None
+        self.after: PrecedingWrites | None = None
+        self.outcome: HoldfastError | None = None
+        self.settled_at: float | None = None
+        self.at = self.large = 0
+        self.by_lease = False
 
-    def take(self, bytes_max: int, *, within: bool = False) -> ReadAnswer | HoldfastError:
-        """Returns the results of the next operations, or why the rest is refused.
-
-        The piece ends with the value that reaches `bytes_max`. With `within` it ends before that value, and
-        may be empty.
-        """
-        return self._owner.take(self, bytes_max, within=within)
+    def done(self, index: int | RaftError, /) -> None:
+        """Its read round has ended, with the index that must be applied or with a failure."""
+        owner, until, self.deadline = self._owner, self.deadline, self.ends_at
+        if not isinstance(index, int):
+            owner._fail(self, until, index)
+            return
+        owner._circuit.open_since = None  # a majority has just answered
+        if owner._group.applied_index < index:
+            owner._wait_for(index, self, until)
+        elif owner._shard.state.buckets.deadlines.count:
+            owner._wait_for_expiry(self, until)
+        else:
+            owner._ready(self)
 
     def late(self) -> None:
         self._owner.refuse(self, deadline_passed("the read could be served"))
 
 
-class Reads:
-    """The general path of one replica's reads, and what the short one (gets.py) shares with it.
+Taken = tuple[list[Op], Results, Origin, int | None]
+"""Operations, their results and origin, and the size of the values if all are known to be hits of Gets."""
 
-    Attributes:
-        is_sampled: whether `sample` has any work. sampled_at: the applied index for which that was decided.
-    """
+
+class Reads:
+    """The reads of one replica."""
 
     def __init__(self, shard: ShardContext, circuit: CircuitBreaker, eviction: EvictionDriver) -> None:
         self._shard = shard
-        self.circuit = circuit
+        self._circuit = circuit
         self._eviction = eviction
         self._group = shard.group
         self._entry = shard.entry
@@ -168,66 +184,62 @@ class Reads:
         self.hits = 0
         self.misses = 0
         self.lease_reads = 0
-        self.is_sampled = False
-        self.sampled_at = -1
+        self._is_sampled = False
+        self._sampled_at = -1  # the applied index for which that was decided
 
-    def read(
-        self,
-        level: Level,
-        bound_ms: int,
-        or_linearizable: bool,
-        ops: list[Op],
-        token: Token | None,
-        deadline: float,
-        done: Done | Refused,
-        after: PrecedingWrites | None = None,
-        ready: Callable[[Read], None] | None = None,
-    ) -> None:
-        """Serves Gets and Scans of one level; `done` may be called before this returns.
-
-        ready: called when the values can be taken. `done` then receives refusals only.
-        """
-        group = self._group
-        refusal = self._refusal(level)
-        if refusal is not None:
-            done(refusal)
-            return
-        level = self._level_for(token) if level is Level.SESSION else level
-        read = Read(self, level, ops, token, deadline, done, after, ready)
-        if level is Level.BOUNDED:
-            age_ms = group.staleness_ms()
-            if age_ms is None or age_ms > bound_ms or self._may_be_late(bound_ms, or_linearizable):
-                # A leader can always prove that its state is fresh, by a barrier round.
-                if not or_linearizable and not group.is_leader:
-                    done(self._stale(bound_ms, age_ms))
-                    return
-                level = read.level = Level.LINEARIZABLE
+    def start(self, read: Read, bound_ms: int, or_linearizable: bool, now: float) -> None:
+        """Lets the read wait for a state that is fresh enough. It may be settled before this returns."""
+        shard, group = self._shard, self._group
+        read._owner, read.started_at, read.bound_ms = self, now, bound_ms
+        if read.ops:
+            shard.count_load(read.ops, shard.hot_reads, now)
+        if group.stopped:
+            self.refuse(read, stopped(group))
+        elif shard.moved is not None and read.level is not _ANY:
+            self.refuse(read, shard.moved)
+        elif read.level is _LINEARIZABLE or self._start_weaker(read, or_linearizable):
+            read.level = _LINEARIZABLE
+            if group.is_leader and group.has_lease():
+                read.by_lease = True
+                self.lease_reads += 1
+                read.done(group.applied_index)
+            elif group.is_leader or group.leader == shard.node:
+                group.join_round(read)
+            elif group.keeps_up() if read.ops else group.has_quorum():
+                read.deadline = patience_until(now, read.ends_at) if read.ops else read.ends_at
+                group.join_round(read)
             else:
-                read.bound_ms, read.age_ms, read.age_checked_at = bound_ms, age_ms, self._clock.monotonic()
-        if level is Level.LINEARIZABLE and group.has_lease():
-            read.by_lease = True
-            self.lease_reads += 1
-            self._confirmed(read, read.deadline, group.applied_index)
-        elif level is Level.LINEARIZABLE:
-            is_follower = not group.is_leader and group.leader != self._shard.node
-            if is_follower and not (group.keeps_up() if ops else group.has_quorum()):
-                done(self.circuit.refusal())
-                return
-            self._under_way.add(read)
-            if ops and group.leader != self._shard.node:
-                deadline = patience_until(self._clock.monotonic(), deadline)
-            group.barrier(deadline, partial(self._confirmed, read, deadline))
-        elif level is Level.SESSION and token is not None:
-            self._read_session(read, token)
-        else:
-            self._ready(read)
+                self.refuse(read, self._circuit.refusal())
 
-    def _level_for(self, token: Token | None) -> Level:
+    def _start_weaker(self, read: Read, or_linearizable: bool) -> bool:
+        """Starts or refuses a read at a weaker level. Returns True instead if it must become LINEARIZABLE."""
+        group = self._group
+        self._shard.expect_readers()
+        if read.level is _BOUNDED:
+            age_ms, bound_ms = group.staleness_ms(), read.bound_ms
+            if age_ms is None or age_ms > bound_ms or self._may_be_late(bound_ms, or_linearizable):
+                if or_linearizable or group.is_leader:  # a leader can always prove that its state is fresh
+                    return True
+                self.refuse(read, self._stale(bound_ms, age_ms))
+            else:
+                read.age_ms, read.age_checked_at = age_ms, read.started_at
+                self._ready(read)
+        elif group.is_recovering():
+            self.refuse(read, self._recovering())
+        elif read.level is _ANY or read.token is None:
+            self._ready(read)
+        elif self._level_for(read.token) is _LINEARIZABLE:
+            return True
+        else:
+            self._read_session(read, read.token)
+        return False
+
+    def _level_for(self, token: Token) -> Level:
         """The level of a SESSION read. No other replica could help a leader that is behind the token."""
-        if token is None or not self._group.is_leader:
-            return Level.SESSION
+        if not self._group.is_leader:
+            return _SESSION
         needed = token.needed(*self._span, self._entry.group)
-        return Level.LINEARIZABLE if needed is None or needed > self._group.applied_index else Level.SESSION
+        return _LINEARIZABLE if needed is None or needed > self._group.applied_index else _SESSION
 
     def _may_be_late(self, bound_ms: int, or_linearizable: bool) -> bool:
         """Whether to use a barrier, because such a bound has just passed while an answer was waiting."""
@@ -237,18 +249,6 @@ class Reads:
             and (or_linearizable or self._group.is_leader)
         )
 
-    def _refusal(self, level: Level) -> HoldfastError | None:
-        """Why this replica serves no reads of the level."""
-        group = self._group
-        if group.stopped:
-            return stopped(group)
-        moved = self._shard.moved
-        if moved is not None and level is not Level.ANY:
-            return moved
-        if (level is Level.ANY or level is Level.SESSION) and group.is_recovering():
-            return self._recovering()
-        return None
-
     def close(self, why: HoldfastError) -> None:
         """Refuses all waiting reads. No value is read any more."""
         self._closed = why
@@ -257,23 +257,11 @@ class Reads:
 
     def refuse(self, read: Read, why: HoldfastError) -> None:
         """Ends a read without an answer."""
-        if not read.settled:
-            read.settled = True
-            self._under_way.discard(read)
-            _call(read.done, why)
+        if read.settled_at is None:
+            read.outcome, read.after = why, None
+            self._ready(read)
 
     # ---- waiting ------------------------------------------------------------
-
-    def _confirmed(self, read: Read, until: float, outcome: int | RaftError) -> None:
-        """A read round has ended, with the index to wait for or a failure. until: how long to wait for it."""
-        if isinstance(outcome, RaftError):
-            self._fail(read, until, outcome)
-            return
-        self.circuit.close()
-        if self._group.applied_index >= outcome:
-            self._wait_for_expiry(read, until)
-        else:
-            self._wait_for(outcome, read, until)
 
     def _wait_for(self, index: int, read: Read, until: float, since: float | None = None) -> None:
         def applied(problem: RaftError | None) -> None:
@@ -282,11 +270,12 @@ class Reads:
             else:
                 self._fail(read, until, problem)
 
+        self._under_way.add(read)
         self._group.wait_applied(index, until, applied)
 
     def _wait_for_expiry(self, read: Read, until: float, since: float | None = None) -> None:
         """Serves a confirmed read. since: when it began to wait for a stamp, by `Clock.elapsed`."""
-        if read.settled:
+        if read.settled_at is not None:
             return
         state = self._shard.state
         if (earliest_ms := state.next_deadline()) is not None:
@@ -323,8 +312,7 @@ class Reads:
 
         def applied(problem: RaftError | None) -> None:
             if problem is None:
-                if not read.settled:
-                    self._ready(read)
+                self._ready(read)
             elif isinstance(problem, DeadlinePassed):
                 self.refuse(read, self._lagging(needed))
             else:
@@ -334,59 +322,111 @@ class Reads:
 
     def _ready(self, read: Read) -> None:
         """The state is fresh enough. Only the writes of the read's own frame may still be outstanding."""
-        after = read.after
-        if after is None or after.settled:
-            self._serve(read)
+        if read.settled_at is not None:
             return
-        self._under_way.add(read)
-        after.when_settled(lambda: None if read.settled else self._serve(read))
+        if read.after is not None and not read.after.settled:
+            self._under_way.add(read)
+            read.after.when_settled(partial(self._ready, read))
+            return
+        read.settled_at = self._clock.monotonic()
+        self._under_way.discard(read)
+        try:
+            read.on_settled(read)
+        except Exception:  # a defect in one caller must not cost the other reads of the round their answers
+            logger.exception("a read's callback failed")
 
     # ---- values ------------------------------------------------------------
 
-    def _serve(self, read: Read) -> None:
-        read.settled = True
-        self._under_way.discard(read)
-        if read.ready is not None:
-            _call(read.ready, read)
-        else:
-            _call(read.done, self.take(read, EVERYTHING))
+    def take(self, read: Read, room: int, within: bool = False) -> Taken | HoldfastError:
+        """Returns the results of the next operations of a ready read, or why the rest is refused.
 
-    def take(self, read: Read, bytes_max: int, *, within: bool = False) -> ReadAnswer | HoldfastError:
-        """See `Read.take`."""
-        level = read.level
+        They end with the value that fills `room`. With `within` they end before that value, and may be none.
+        """
+        shard, group, level = self._shard, self._group, read.level
         refusal, now = self._closed, self._clock.monotonic()
-        moved = self._shard.moved
-        if moved is not None and read.level is not Level.ANY:
-            refusal = refusal or moved
-        if refusal is None and now > read.deadline:
+        if shard.moved is not None and read.level is not _ANY:
+            refusal = refusal or shard.moved
+        if refusal is None and now > read.ends_at:
             refusal = deadline_passed("the answer could be sent")
-        if refusal is None and read.bound_ms is not None:
+        if refusal is None and level is _BOUNDED:
             refusal = self._check_age_again(read, read.bound_ms, now)
         if refusal is not None:
             return refusal
-        ops = read.ops[read.taken :] if read.taken else read.ops
-        age_ms = 0 if level is Level.LINEARIZABLE else self._age_ms(read)
-        if self._shard.state.policy.mirror.role and ops:
-            served = self.as_mirror(level, ops[0].bound_ms)
+        age_ms = 0 if level is _LINEARIZABLE else self._age_ms(read)
+        if shard.state.policy.mirror.role and read.ops:
+            served = shard.state.served_as(self._entry.range, shard.latest_ms(), level, read.ops[0].bound_ms)
             if isinstance(served, HoldfastError):
                 return served
             level, age_ms = served or (level, age_ms)
-        results = self._take(read, ops, bytes_max, within=within)
-        read.taken += len(results)
-        return ReadAnswer(results, level, self._group.applied_index, age_ms)
+        origin = Origin(
+            shard.node, group.leader or 0, shard.stamp_ms(), self._span, self._entry.group,
+            group.applied_index, level, read.by_lease, age_ms,
+        )  # fmt: skip
+        return self._look_up(read, origin, room, within)
 
-    def as_mirror(self, level: Level, bound_ms: int) -> Served:
-        """What the namespace's role in a mirror makes of a read."""
-        return self._shard.state.served_as(self._entry.range, self._shard.latest_ms(), level, bound_ms)
+    def _look_up(self, read: Read, origin: Origin, room: int, within: bool) -> Taken:
+        state = self._shard.state
+        buckets, hide_at, now_ms = state.buckets, 0, origin.stamp_ms
+        if buckets.deadlines.count:
+            hide_at, now_ms = self._hide_at(read.level), self._shard.time_ms()
+        ops = read.ops[read.at :]
+        results: Results = []
+        hits = size = 0
+        for op in ops:
+            if within and size + state.read_bytes(op, hide_at) > room:
+                break
+            result = (
+                found(buckets.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
+            )
+            if (value := result.value) is not None:
+                hits += 1
+                size += len(value)
+            elif (size := size + _values_bytes(result)) > room and within:
+                break
+            results.append(result)
+            if size >= room:
+                break
+        del ops[len(results) :]
+        read.at += len(ops)
+        self._count(ops, results, hits, origin)
+        are_hits = hits == len(ops)
+        if not are_hits and self._entry.range.end:
+            self._continue_scans_in_next_shard(ops, results)
+        if read.token is not None and read.level is _SESSION:
+            self._refuse_superseded(ops, read.token, results)
+            are_hits = False
+        return ops, results, origin, size if are_hits else None
+
+    def _count(self, ops: list[Op], results: Results, hits: int, origin: Origin) -> None:
+        """hits: those of single Gets."""
+        traffic, misses, now_ms = self._shard.traffic, 0, origin.stamp_ms
+        if hits < len(ops):
+            misses = sum([op.kind == GET for op in ops]) - hits
+            for result in results:
+                if isinstance(result, OpResult) and result.many is not None:
+                    absent = result.many.revisions.count(0)
+                    misses += absent
+                    hits += len(result.many.revisions) - absent
+            self.misses += misses
+            traffic.misses += misses
+        self.hits += hits
+        traffic.hits += hits
+        if keys := hits + misses:
+            traffic.sample.count(now_ms, hits, misses)
+            if self._sampled_at != origin.applied_index:
+                self.decide_sampling()
+            if self._is_sampled:
+                traffic.sample.note_reads(self._entry.group, self._shard.state, now_ms, ops, results, keys)
+                self._eviction.note_reads(ops, results)
 
     def _age_ms(self, read: Read) -> int | None:
         """Of the replica, for a read that is not linearizable."""
-        if read.bound_ms is not None:
+        if read.level is _BOUNDED:
             return read.age_ms  # as checked: computed again it could be a millisecond above the bound
         if self._shard.moved is not None:  # other groups accept writes that this one does not see
             return None
         # After a restart `age_ms` relies on the wall clock, which may have been changed. Only ANY accepts it.
-        return self._group.age_ms() if read.level is Level.ANY else self._group.staleness_ms()
+        return self._group.age_ms() if read.level is _ANY else self._group.staleness_ms()
 
     def _check_age_again(self, read: Read, bound_ms: int, now: float) -> HoldfastError | None:
         """The read may have waited long since the last check, for a write or for its receiver."""
@@ -400,81 +440,30 @@ class Reads:
         read.age_ms, read.age_checked_at = age_ms, now
         return None
 
-    def _take(self, read: Read, ops: list[Op], bytes_max: int, *, within: bool) -> Results:
-        look, level = self._shard.state.read, read.level
-        hide_at, now_ms = self.hide_at(level), self._shard.time_ms()
-        results: Results = []
-        found = 0
-        for op in ops:
-            if within and self._shard.state.read_bytes(op, hide_at) > bytes_max:
-                break
-            result = look(op, hide_at, now_ms)
-            results.append(result)
-            value = result[VALUE_AT]
-            if value is not None:
-                found += 1
-                bytes_max -= len(value)
-            elif type(op.feature) is bytes and result.page is not None:
-                results[-1] = filtered = self._filtered(op.feature, result.page, now_ms)
-                bytes_max -= _values_bytes(filtered)
-            else:
-                bytes_max -= _values_bytes(result)
-            if bytes_max <= 0:
-                break
-        if within and bytes_max < 0:
-            found -= results.pop()[VALUE_AT] is not None  # type: ignore[index]  # an OpResult so far
-        taken = ops if len(results) == len(ops) else ops[: len(results)]
-        self._count(taken, results, found, now_ms)
-        if self._entry.range.end:
-            self._continue_scans_in_next_shard(taken, results)
-        if level is Level.SESSION and read.token is not None:
-            self._refuse_superseded(taken, read.token, results)
-        return results
-
-    def _filtered(self, search: bytes, page: Page, now_ms: int) -> OpResult:
-        units = self._entry.units
+    def _read_several(self, op: Op, hide_at: int) -> OpResult:
+        """Reads a page or columns. A page is filtered if the scan has a search."""
+        units, now_ms = self._entry.units, self._shard.time_ms()
+        result = self._shard.state.read(op, hide_at, now_ms)
+        if type(op.feature) is not bytes or result.page is None:
+            return result
+        key_offset = HASH_BYTES if units and units.hashed else 0
         try:
-            page = self._shard.filter_page(search, page, now_ms, HASH_BYTES if units and units.hashed else 0)
+            return OpResult(page=self._shard.filter_page(op.feature, result.page, now_ms, key_offset))
         except HoldfastError as problem:
             return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
-        return OpResult(page=page)
-
-    def _count(self, ops: list[Op], results: Results, hits: int, now_ms: int) -> None:
-        """hits: those of single Gets."""
-        traffic, misses = self._shard.traffic, 0
-        if hits < len(ops):
-            misses = sum(1 for op in ops if op.kind == GET) - hits
-            for result in results:
-                if isinstance(result, OpResult) and result.many is not None:
-                    absent = result.many.revisions.count(0)
-                    misses += absent
-                    hits += len(result.many.revisions) - absent
-            self.misses += misses
-            traffic.misses += misses
-        self.hits += hits
-        traffic.hits += hits
-        if hits or misses:
-            traffic.sample.count(now_ms, hits, misses)
-            self.sample(ops, results, now_ms, hits + misses)
 
     def decide_sampling(self) -> None:
-        """Sets `is_sampled`. It depends on how full the shard is, so it holds until the next entry."""
-        self.sampled_at = self._group.applied_index
-        self.is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
+        """Decides by how full the shard is whether reads are sampled. That holds until the next entry."""
+        self._sampled_at = self._group.applied_index
+        self._is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
 
-    def sample(self, ops: list[Op], results: Results, now_ms: int, keys: int) -> None:
-        """Tells eviction, and the sample of the namespace, which keys were read. keys: how many."""
-        shard = self._shard
-        shard.traffic.sample.note_reads(self._entry.group, shard.state, now_ms, ops, results, keys)
-        self._eviction.note_reads(ops, results)
-
-    def hide_at(self, level: Level) -> int:
+    def _hide_at(self, level: Level) -> int:
         """Keys whose deadline is at or before this time are hidden."""
         shard = self._shard
         state = shard.state
         mirror = state.policy.mirror
         is_copy = mirror.role and mirror.is_copy  # it has no entries that expire keys
-        if self.strict_ttl and (is_copy or level is not Level.LINEARIZABLE):
+        if self.strict_ttl and (is_copy or level is not _LINEARIZABLE):
             return shard.latest_ms()
         return max(shard.stamp_ms(), state.stamp_ms) if is_copy else state.stamp_ms
 
@@ -508,7 +497,7 @@ class Reads:
 
     def _stale(self, bound_ms: int, age_ms: int | None) -> HoldfastError:
         if not self._group.has_quorum():
-            refusal = self.circuit.refusal()
+            refusal = self._circuit.refusal()
             if refusal.reason is Reason.NO_QUORUM:
                 return refusal
         age = "not known" if age_ms is None else f"up to {age_ms} ms"
@@ -517,7 +506,7 @@ class Reads:
 
     def _recovering(self) -> HoldfastError:
         """Keys that were acknowledged may be missing here. A refusal is better than "no such key"."""
-        refusal = self.circuit.refusal()
+        refusal = self._circuit.refusal()
         if refusal.reason is Reason.NO_QUORUM:
             return refusal
         applied = self._group.applied_index
@@ -537,11 +526,3 @@ def _values_bytes(result: OpResult) -> int:
     if result.changes is not None:
         return sum([len(change.value or b"") for change in result.changes.changes])
     return sum(map(len, result.many.values)) if result.many is not None else 0
-
-
-def _call(done: Callable[[Any], None], outcome: object) -> None:
-    try:
-        done(outcome)
-    except Exception:
-        # A defect in one caller must not cost the other reads of the round their answers.
-        logger.exception("a read's callback failed")

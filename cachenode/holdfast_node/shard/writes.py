@@ -1,4 +1,4 @@
-"""The writes of one shard, from the client's frame to its outcome. Most plain puts take puts.py instead.
+"""The writes of one shard, from the client's frame to its outcome.
 
 1. `write` queues the writes of a frame, or refuses them: the shard is sealed, this replica is not the leader,
    or the queue is full.
@@ -54,7 +54,7 @@ from holdfast_node.cache.op import (
     Confirm,
     Op,
 )
-from holdfast_node.cache.results import OpResult, Successes
+from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
@@ -194,7 +194,7 @@ class Writes:
         self._queue: deque[Write] = deque()
         self._under_way: Deadlines[Write] = Deadlines(shard.clock.monotonic, shard.driver.call_at)
         self._proposed_at: dict[int, float] = {}  # outstanding entries by number, oldest first
-        self.latest_times: EntryTimes | None = None
+        self._latest_times: EntryTimes | None = None
         self._held_by: EntryTimes | None = None  # the latest entry, while the queue waits for slow ones
         self._is_near = False  # the latest entry took less than NEAR_S
         self.queue_bytes = 0
@@ -260,12 +260,14 @@ class Writes:
 
     def _append(self, write: Write) -> None:
         queue = self._queue
-        was_waiting = queue and self._queue_should_wait()
+        was_waiting = self._proposed_at and self._queue_should_wait()
         queue.append(write)
         self.queue_bytes += write.size
         self.queue_operations += len(write.ops)
         self._under_way.add(write)
-        if len(queue) == 1 or queue[0].is_held or (was_waiting and not self._queue_should_wait()):
+        if self._proposed_at and self._queue_should_wait() and not self._is_stalled():
+            return  # the outcome of that entry proposes the queue
+        if len(queue) == 1 or queue[0].is_held or was_waiting:
             self._shard.driver.call_in_turn(self._propose_queued)
 
     def _propose_queued(self) -> None:
@@ -286,8 +288,8 @@ class Writes:
                 self.refuse_queue()
         elif may_stamp:
             while self._queue and group.can_propose():
-                if self.is_slow(self._clock.monotonic()):
-                    self._held_by = self.latest_times
+                if self._proposed_at and self._is_stalled():
+                    self._held_by = self._latest_times
                     return
                 if self._proposed_at and self._queue_should_wait():
                     break
@@ -296,8 +298,13 @@ class Writes:
                 self._propose(parts)
         self._held_by = None
 
+    def _is_stalled(self) -> bool:
+        """Whether an entry has been outstanding for so long that no further one is proposed."""
+        return self._clock.monotonic() - next(iter(self._proposed_at.values())) > PIPELINE_S
+
     def _queue_should_wait(self) -> bool:
-        return self.is_worth_waiting(self.queue_operations, self.queue_bytes)
+        """Whether the queued writes should wait for the outstanding entry, and then share the next."""
+        return self._is_near and self.queue_operations < WAITING_MAX and self.queue_bytes < WAITING_BYTES_MAX
 
     def _pack(self) -> list[_Part]:
         """Takes from the queue what fits one entry: whole frames, or a part of one that is larger."""
@@ -438,24 +445,27 @@ class Writes:
             write.entries_under_way += 1
             deadline = max(deadline, write.deadline)
             has_columns |= write.level == COLUMNS_LEVEL
-        number = self.begin_entry(self._clock.monotonic())
+        number = self.entries = self.entries + 1
+        self._proposed_at[number] = self._clock.monotonic()
         stamp_ms = self._tasks.estimated_ms()
         victims, done = self._tasks.eviction.with_victims(decoded, partial(self._proposed, number, parts))
         data = encode_batch(stamp_ms, runs, self._entry.units, has_columns=has_columns, victims=victims)
-        self.latest_times = self._group.propose(data, decoded, deadline, done)
+        self._latest_times = self._group.propose(data, decoded, deadline, done)
         for write, _, _ in parts:
-            write.times, write.behind = self.latest_times, self._held_by
+            write.times, write.behind = self._latest_times, self._held_by
 
     def _proposed(self, number: int, parts: list[_Part], outcome: Applied | RaftError) -> None:
         """Hands the outcome of an entry to each frame that has a part in it."""
-        self.end_entry(number)
+        self._is_near = self._clock.monotonic() - self._proposed_at.pop(number) < NEAR_S
+        if self._queue:  # it may have waited for this entry
+            self._shard.driver.call_in_turn(self._propose_queued)
         if isinstance(outcome, RaftError):
             why = from_raft(outcome, self._shard.entry)
             for part in parts:
                 self._failed(part, why)
             return
         index = outcome.index
-        for part, answers in zip(parts, self.explained(outcome), strict=True):
+        for part, answers in zip(parts, self._results_of(outcome), strict=True):
             write = part.write
             write.entries_under_way -= 1
             if len(answers) == len(write.ops):
@@ -463,13 +473,13 @@ class Writes:
             else:
                 self._collect(write, part, answers, index)
 
-    def explained(self, outcome: Applied) -> list[Sequence[OpResult]]:
+    def _results_of(self, outcome: Applied) -> list[Sequence[OpResult]]:
         """The results of each run of an entry."""
         results: list[Sequence[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         shard = self._shard
         # A sealed shard has errors in the place of results.
         if (shard.slices.units or shard.memory_bound.why) and shard.moved is None:
-            return [run if type(run) is Successes else list(map(self._explained, run)) for run in results]
+            return [list(map(self._explained, run)) for run in results]
         return results
 
     def _explained(self, result: OpResult) -> OpResult:
@@ -523,28 +533,6 @@ class Writes:
         write.outcomes[part.start : part.end] = answers
         if not more and not write.entries_under_way and write.proposed == len(write.ops):
             self._settle(write, write.outcomes, index)
-
-    # ---- the outstanding entries, also those of puts.py ------------------------------------------------
-
-    def begin_entry(self, now: float) -> int:
-        """An entry is about to be proposed. Returns its number."""
-        self.entries += 1
-        self._proposed_at[self.entries] = now
-        return self.entries
-
-    def end_entry(self, number: int) -> None:
-        """The entry has its outcome."""
-        self._is_near = self._clock.monotonic() - self._proposed_at.pop(number) < NEAR_S
-        if self._queue:  # it may have waited for this entry
-            self._shard.driver.call_in_turn(self._propose_queued)
-
-    def is_slow(self, now: float) -> bool:
-        """Whether an entry has been outstanding for so long that no further one is proposed."""
-        return bool(self._proposed_at) and now - next(iter(self._proposed_at.values())) > PIPELINE_S
-
-    def is_worth_waiting(self, operations: int, size_bytes: int) -> bool:
-        """Whether so many writes should wait for the outstanding entry, and then share the next."""
-        return self._is_near and operations < WAITING_MAX and size_bytes < WAITING_BYTES_MAX
 
     # ---- ends ------------------------------------------------------------
 

@@ -9,15 +9,14 @@ _FIRST = [bytes((n,)) for n in range(128, 256)]
 VARINTS_END = 1 << 14
 # The varints below that number. Joining bytes makes the table in a tenth of the time, at every import.
 VARINTS = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
+_LOWER = [first + second for second in _FIRST for first in _FIRST]  # the first two bytes of longer ones
 
 
 def varint(number: int) -> bytes:
     """Encodes a non-negative number in protobuf's base-128 format."""
     if number < VARINTS_END:
         return VARINTS[number]
-    if number < 1 << 21:
-        return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
-    return bytes((number & 127 | 128, number >> 7 & 127 | 128)) + _upper_bytes(number >> 14)
+    return _LOWER[number & 0x3FFF] + _upper_bytes(number >> 14)
 
 
 _upper_bytes = lru_cache(256)(varint)

@@ -1,7 +1,7 @@
 """Keeps what is only cached out of the database of write-behind. Also for `holdfast warm`.
 
 Nodes announce to clients which prefixes a consumer stores. Only writes under such a prefix get the flag
-`cached`. So all others keep their short paths, and older nodes never see the flag.
+`cached`. So all others stay plain puts, and older nodes never see the flag.
 """
 
 from __future__ import annotations

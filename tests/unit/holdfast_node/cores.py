@@ -22,6 +22,7 @@ from holdfast_node.placement.node_messages import ClusterMetadata, CopyOrder, Se
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock
 
+from tests.shard_reads import read_at
 from tests.sim.cluster import Cluster, SimNode, StoredLevel
 from tests.unit.holdfast_node.scripted import encode, get, put
 
@@ -108,7 +109,7 @@ class Core(SimNode):
     def read(self, group: int, key: bytes, level: Level = Level.ANY) -> Any:
         """Reads a key and waits for the answer."""
         told: list[Any] = []
-        self.hosted(group).read(level, 0, False, [get(key)], None, self.monotonic() + 5, told.append)
+        read_at(self.hosted(group), level, 0, False, [get(key)], None, self.monotonic() + 5, told.append)
         self.cluster.until(lambda: bool(told))
         return told[0]
 

@@ -23,7 +23,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.proposals import Applied, EntryTimes
 from holdfast_raft.consensus.reads.read_index import Waiter
-from holdfast_raft.errors import LeadershipLost, NotLeader, RaftError
+from holdfast_raft.errors import DeadlinePassed, LeadershipLost, NotLeader, RaftError
 from holdfast_raft.status import GroupStatus, Role
 
 WALL_MS = 1_700_000_000_000
@@ -195,6 +195,12 @@ class Group:
     def join_round(self, waiter: Waiter) -> None:
         self.barrier(waiter.deadline, waiter.done)
 
+    def end_rounds(self, problem: RaftError, until: float = float("inf")) -> None:
+        """Fails the open barriers whose deadline is at or before `until`."""
+        for barrier in [each for each in self.barriers if each[0] <= until]:
+            self.barriers.remove(barrier)
+            barrier[1](problem)
+
     def confirm(self, index: int | None = None) -> None:
         """Confirms all open barriers."""
         asked, self.barriers = self.barriers, []
@@ -266,6 +272,7 @@ class Replica1:
     def turn(self, seconds: float = 0.0) -> None:
         """Lets time pass, then runs due timers and one turn."""
         self.clock.now += seconds
+        self.group.end_rounds(DeadlinePassed("the read was not confirmed"), until=self.clock.now)
         self.driver.run_timers()
         self.driver.marked = False
         self.shard.turn()

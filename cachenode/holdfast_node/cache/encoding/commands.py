@@ -13,7 +13,6 @@ Source: proto/holdfast_node/v1/command.proto.
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
@@ -25,7 +24,6 @@ from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import types_pb2
 
 from holdfast_node import feature_levels, limits
-from holdfast_node.cache.encoding.plain import PutBatch, read_runs
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
@@ -49,11 +47,7 @@ AUTHORED_VERSION = 3
 COLUMNS_VERSION = 4
 # The version of a BATCH with victims.
 VICTIMS_VERSION = 5
-_PLAIN_VERSIONS = (VERSION, PLACED_VERSION)
 _AHEAD_MS_MAX = 2**53  # more than any clock shows, and little enough to be added to a stamp
-# Batch.units, at the end of an entry: its size, Units.parts and Units.separator
-_search_units = re.compile(rb"\x12(?:\x03|\x05\x08[\x01-\x7f])\x12\x01.\Z", re.DOTALL).search
-_UNITS_BYTES_MAX = 7
 _CONTAINER = struct.Struct("<BBQ")
 
 
@@ -331,27 +325,6 @@ def decode_entry(data: bytes) -> Entry:
         return reader(stamp_ms, data[_CONTAINER.size :])
     except (WireError, ValueError) as problem:
         raise UnknownEntryError(f"an entry of kind {kind} cannot be read: {problem}") from problem
-
-
-def decode_puts(data: bytes) -> PutBatch | None:
-    """Decodes an entry of plain puts without protobuf's objects. None: it is any other entry."""
-    if len(data) <= _CONTAINER.size:
-        return None
-    kind, version, stamp_ms = _CONTAINER.unpack_from(data)
-    if kind != BATCH or version not in _PLAIN_VERSIONS or stamp_ms > INT64_MAX:
-        return None
-    end, units = len(data), None
-    if version == PLACED_VERSION:
-        if (field := _search_units(data, end - _UNITS_BYTES_MAX)) is None:
-            return None
-        end, units = field.start(), _units_in(field[0])
-    runs = read_runs(data, _CONTAINER.size, end, units)
-    return _new(PutBatch, (stamp_ms, runs)) if runs else None
-
-
-@lru_cache(maxsize=256)
-def _units_in(field: bytes) -> Units:
-    return units_of(stored.Batch.FromString(field).units)
 
 
 def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:

@@ -6,8 +6,7 @@ no later code validates it.
 Keys become places here: clients name keys, and everything behind this module works on places. `units` are
 those of a hashed namespace; None: the namespace is not hashed.
 
-Most operations are plain puts and gets. Shorter ways for them avoid most of the checks: columns.py
-for many, plain.py for one put, `_plain_get` for one get. Tests check that all ways give the same result.
+plain.py decodes the most frequent operations without protobuf, and columns.py decodes GetMany and PutMany.
 
 Invariant: the result is an `Op` or a `DecodeError`, for any bytes.
 commands.py decodes the entry around operations; node/shard_routing.py finds the shard of a key.
@@ -32,7 +31,6 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import (
     LINEARIZABLE,
-    PLAIN_LEVELS,
     DecodeError,
     check_known,
     checked_level,
@@ -41,7 +39,7 @@ from holdfast_node.cache.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.encoding.plain import decode_put
+from holdfast_node.cache.encoding.plain import decode_plain, get_fields
 from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
@@ -78,7 +76,7 @@ _parse = pb.Operation.FromString
 # The most frequent operations are built by position.
 _new = tuple.__new__
 _AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
-_BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("bound_ms")
+_READ_IN_LOG = DecodeError("kind", "reads do not go through the log")
 _NOT_AFTER_TAG = b"\x18"
 TEXT_FIELDS: tuple[Literal["key_text", "value_text", "prefix_text", "txn_text"], ...] = (
     "key_text", "value_text", "prefix_text", "txn_text",
@@ -106,95 +104,57 @@ def _check_size(data: bytes) -> None:
         )
 
 
-def decode_operations(
-    messages: Iterable[pb.Operation], operations: Iterable[bytes], units: Units | None = None
-) -> list[Op | DecodeError]:
-    """Decodes operations that have been parsed already.
-
-    operations: the bytes of each message.
-    """
-    decoded: list[Op | DecodeError] = []
-    add = decoded.append
-    for message, data in zip(messages, operations, strict=True):
-        try:
-            add(decode_put(data, units) or _plain_get(message, data, units) or _decode(message, data, units))
-        except DecodeError as problem:
-            add(_bare(problem))
-    return decoded
-
-
 def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list[Op | DecodeError]:
-    """Parses and decodes each operation by itself. An invalid one becomes its DecodeError."""
-    decoded: list[Op | DecodeError] = []
-    for data in operations:
-        try:
-            decoded.append(decode_operation(data, units))
-        except DecodeError as problem:
-            decoded.append(_bare(problem))
-    return decoded
+    """Decodes the operations of a batch. An invalid one becomes its DecodeError."""
+    return [decode_plain(data, units) or _parse_or_error(data, units) for data in operations]
 
 
 def decode_writes(operations: Iterable[bytes], units: Units | None) -> list[Op | DecodeError]:
     """Decodes the operations of a run in the log. A read among them is an error."""
-    return [decode_put(data, units) or _decode_write(data, units) for data in operations]
+    ops: list[Op | DecodeError] = []
+    for data in operations:
+        op = decode_plain(data, units) or _parse_or_error(data, units)
+        ops.append(_READ_IN_LOG if type(op) is Op and op.level else op)
+    return ops
 
 
-def _decode_write(data: bytes, units: Units | None) -> Op | DecodeError:
+def decode(data: bytes, units: Units | None) -> Op | DecodeError:
+    """Decodes one operation, and returns its DecodeError if it is invalid."""
+    return decode_plain(data, units) or _parse_or_error(data, units)
+
+
+def _parse_or_error(data: bytes, units: Units | None) -> Op | DecodeError:
     try:
-        op = decode_operation(data, units)
+        return decode_operation(data, units)
     except DecodeError as problem:
-        return _bare(problem)
-    return op if op.is_write else DecodeError("kind", "reads do not go through the log")
+        # Its stack would keep the parsed operation in a cycle, until the garbage collector finds it.
+        problem.__traceback__ = problem.__context__ = problem.__cause__ = None
+        return problem
 
 
-def _bare(problem: DecodeError) -> DecodeError:
-    """Its stack would keep the parsed operation in a cycle, until the garbage collector finds it."""
-    problem.__traceback__ = problem.__context__ = problem.__cause__ = None
-    return problem
+def get_of(sequence: int, key: bytes, fields: tuple[object, ...], units: Units | None) -> Op:
+    """Returns the get of a key, given the `get_fields` that it shares with others. Raises DecodeError."""
+    first = sequence, GET, _place("key", key, units)
+    return _new(Op, first + fields)
 
 
 def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, Op]:
     """Changes the not_after of a decoded write. Returns its new bytes, and what they decode to."""
     message.not_after_ms = not_after_ms
     data = message.SerializeToString()
-    return data, _new(Op, (*op[:NOT_AFTER_AT], not_after_ms, zlib.crc32(data), *op[VALUE_AT:]))
+    changed = not_after_ms, zlib.crc32(data)
+    return data, _new(Op, op[:NOT_AFTER_AT] + changed + op[VALUE_AT:])
 
 
 def as_idempotent(op: Op, data: bytes, until: int) -> Op:
     """A write with an idempotency key as it is compared and recorded. until: the end of its record."""
-    return _new(Op, (*op[:NOT_AFTER_AT], until, idempotent_check(data, op.not_after), *op[VALUE_AT:]))
-
-
-def idempotent_check(data: bytes, not_after: int) -> int:
-    """`Op.check` of a write with an idempotency key: without its not_after, which differs in each attempt."""
-    return zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(not_after), b"", 1))
-
-
-def _plain_get(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
-    """Decodes a get without a bound, at half the cost of `_decode`. None: it is something else.
-
-    The known fields in their shortest encoding fill `data` exactly, so there is no other field, known or
-    unknown. tests/property/test_decoding.py checks that both ways give the same result.
-    """
-    if not message.HasField("get"):
-        return None
-    sequence, key, level = message.sequence, message.key, message.get.level
-    size = len(key)
-    if not (0 < size <= limits.KEY_BYTES_MAX and 0 < sequence <= limits.SEQUENCE_MAX):
-        return None
-    # The bytes of the sequence, the key's length and the key, with their tags.
-    at = 3 + (sequence.bit_length() + 6) // 7 + (size > 127) + size
-    if level not in PLAIN_LEVELS or len(data) != at + (4 if level else 2):
-        return None
-    if units is not None:
-        key = units.placed(key)
-    return _new(Op, (sequence, GET, key, *_BEFORE_LEVEL, level or LINEARIZABLE, *_AFTER_LEVEL))
+    # Its not_after differs in each attempt, so the checksum leaves that out.
+    changed = until, zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
+    return _new(Op, op[:NOT_AFTER_AT] + changed + op[VALUE_AT:])
 
 
 def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    """Decodes the operation in the general way. `message` is the parsed `data`."""
-    if len(data) > limits.OPERATION_BYTES_MAX:
-        _check_size(data)
+    """`message` is the parsed `data`."""
     check_known("", message)
     for name in filter(message.HasField, TEXT_FIELDS):
         raise DecodeError(name, "needs `forward` in its frame")
@@ -269,10 +229,7 @@ def _decode_get(sequence: int, message: pb.Operation, _: bytes, units: Units | N
     key = _place("key", message.key, units)
     if message.not_after_ms:
         raise DecodeError("not_after_ms", "is for writes only")
-    part = message.get
-    check_known("get", part)
-    level, bound_ms, or_linearizable = checked_level("get.", part.level, part.bound_ms, part.or_linearizable)
-    return Op(sequence, GET, key, level=level, bound_ms=bound_ms, or_linearizable=or_linearizable)
+    return _new(Op, (sequence, GET, key, *get_fields(message.get)))
 
 
 def _decode_put(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:

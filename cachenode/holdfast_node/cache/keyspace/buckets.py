@@ -83,9 +83,9 @@ class Buckets:
         old = records.get(key)
         records[key] = record
         if old is not None:
-            added = len(record) - len(old)
-            bucket.bytes += added
-            self.byte_count += added
+            if added := len(record) - len(old):
+                bucket.bytes += added
+                self.byte_count += added
             if old[9:17] != record[9:17]:
                 if old[9:17] != NO_DEADLINE:
                     self.deadlines.discard(bucket, mark_of(key, old))

@@ -17,9 +17,9 @@ from collections.abc import Iterable
 
 from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, Change, History, change_of
+from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, Change, History
 from holdfast_node.cache.policy import Policy, Size
-from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
+from holdfast_node.limits import EVENT_OVERHEAD_BYTES, EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 _DEADLINE = struct.Struct("<Q")
 _deadline_of = _DEADLINE.unpack_from
@@ -30,8 +30,7 @@ class Keyspace:
     """Records, deadlines and history of one shard."""
 
     __slots__ = (
-        "allows_fast_paths", "buckets", "evicted_total", "evicts_left", "expired_total", "hand",
-        "history", "level",
+        "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history", "level",
         "new_events", "policy", "revision", "stamp_ms", "visits_left",
     )  # fmt: skip
 
@@ -44,8 +43,6 @@ class Keyspace:
         self.hand = b""
         self.buckets = Buckets()
         self.history = History()
-        # False: a feature must see every write of this entry, so all of them take the general path.
-        self.allows_fast_paths = True
         # Events since State.take_events was last called; None: there are no watchers.
         self.new_events: list[Change] | None = None
         # How many keys this entry may still evict, and visit.
@@ -86,8 +83,11 @@ class Keyspace:
             self.buckets.remove(key)
         else:
             self.buckets.set(key, record)
-        event = change_of(kind, key, revision, record, previous)
-        self.history.add(event)
+        # As `change_of` and `History.add`, which would be two more calls for every write on every replica.
+        size = EVENT_OVERHEAD_BYTES + len(key) + len(record or b"") + len(previous or b"")
+        event = kind, key, revision, record, previous, size
+        self.history.events.append(event)
+        self.history.byte_count += size
         if self.new_events is not None:
             self.new_events.append(event)
 

@@ -1,7 +1,7 @@
 """Executes operations in a shard that has consumers: their own, and the writes that they treat specially.
 
-All other changes reach the queues from the history, when their entry ends (`queue_changes`). So the
-short paths for puts need not know of queues.
+All other changes reach the queues from the history, when their entry ends (`queue_changes`). So
+operations.py need not know of queues.
 
 Invariants:
 - A consumer that stores never gets a cached value, and gets a deletion only for a removal.

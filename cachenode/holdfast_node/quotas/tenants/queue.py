@@ -72,21 +72,25 @@ LIGHT_S: Final = 0.5
 
 
 class Piece:
-    """Operations that have started together. Pass it to `Queue.end` when they are answered."""
+    """Operations that have started together. Pass it to `Queue.end` when they are answered.
 
-    __slots__ = ("calls", "cost", "deposit", "reads", "started_at")
+    unanswered: for its owner, to count them down.
+    """
+
+    __slots__ = ("calls", "cost", "deposit", "reads", "started_at", "unanswered")
+    unanswered: int
 
     def __init__(self, cost: int, calls: int, reads: int, deposit: float, now: float) -> None:
         self.cost, self.calls, self.reads, self.deposit, self.started_at = cost, calls, reads, deposit, now
 
 
 class Work(ABC):
-    """A frame, or the operation of a unary call.
+    """A frame, or unary calls that have arrived together.
 
     Attributes:
         cost: an estimate, without decoding.
         calls: how many a piece of it answers.
-        unary: the operation of a unary call. None: a frame, whose client spreads its retries by itself.
+        unary: the operation of the first call. None: a frame, whose client spreads its retries by itself.
         limit_at, late_at: when it stops waiting for a limit, and for its turn.
         refusal: once a part is refused, so is the rest. Otherwise later writes would overtake that part.
     """
@@ -219,8 +223,9 @@ class Queue:
             self._run()
 
     def start_now(self, work: Work) -> None:
-        """Starts and charges a later operation of an admitted call. A refusal would waste the others."""
-        self._start(work, self._now(), is_charged=False)
+        """Starts and charges later operations of admitted calls. A refusal would waste the earlier ones."""
+        while not work.is_over():
+            self._start(work, self._now(), is_charged=False)
 
     def _refuse_hurried(self, work: Work) -> None:
         while not work.is_over() and work is not self._waiting[0]:

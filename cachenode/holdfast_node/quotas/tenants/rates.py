@@ -177,11 +177,6 @@ class Rates:
         self.bytes.take(written_bytes + deposit, now)
         return deposit
 
-    def refund(self, operations: int, now: float) -> None:
-        """Returns the charge for operations that will pass the queue again."""
-        if self.operations is not None:
-            self.operations.take(-operations, now)
-
     def charge_answer(self, size_bytes: int, now: float) -> None:
         """Charges the bytes that an answer returns."""
         if self.bytes is not None:

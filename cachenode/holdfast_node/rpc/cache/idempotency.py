@@ -29,7 +29,7 @@ _hasher = partial(blake2b, digest_size=8)
 
 
 def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
-    """The write under the call's idempotency key. Shortens the call's deadline. Raises HoldfastError."""
+    """Puts the write under the call's idempotency key, and shortens the deadline. Raises HoldfastError."""
     if asked.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:
@@ -37,11 +37,12 @@ def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
         problem = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
         raise problem.under(Outcome.UNKNOWN) if call.is_repeated else problem
-    asked.operation.sequence = begin(call, _written_key(asked.operation))
-    return asked._replace(session=session_of(call.caller))
+    asked.operation.sequence = _begin(call, _written_key(asked.operation))
+    asked.session = _session_of(call.caller)
+    return asked
 
 
-def begin(call: Call, written_key: bytes) -> int:
+def _begin(call: Call, written_key: bytes) -> int:
     """Shortens the deadline of a call with an idempotency key. Returns the sequence of its write."""
     metadata = call.metadata
     assert metadata is not None, "it has the key"
@@ -52,7 +53,7 @@ def begin(call: Call, written_key: bytes) -> int:
     return int.from_bytes(_hasher(scope).digest()) >> 1 or 1
 
 
-def session_of(caller: Caller) -> bytes:
+def _session_of(caller: Caller) -> bytes:
     """The session of all its writes with idempotency keys."""
     return IDEMPOTENT + _hasher(f"{caller.name}/{caller.device}".encode()).digest()
 

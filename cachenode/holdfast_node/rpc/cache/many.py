@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.network.pacer import Pacer
@@ -32,11 +33,8 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache import short_answers
-from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
 from holdfast_node.rpc.cache.unary import Rows
-from holdfast_node.rpc.cache.unary_gets import asking_of
-from holdfast_node.shard.gets import Found as Value
+from holdfast_node.shard.origin import Origin
 
 PASS_S: Final = 0.005
 SHARED_PASS_PARTS: Final = 10
@@ -58,7 +56,7 @@ ROW_BYTES: Final = 512
 class Success(NamedTuple):
     """Of one row. It is encoded: a parsed result would keep the whole response of its node in memory."""
 
-    header: bytes
+    origin: Origin
     result: bytes
 
 
@@ -73,15 +71,11 @@ _NOT_STARTED: Final = error(Reason.DEADLINE, "the deadline has passed before the
 
 
 class Runner:
-    """What the calls of a node share. header_of: encodes the field `header` of a response."""
+    """What the calls of a node share."""
 
-    def __init__(
-        self, context: NodeContext, gateway: Gateway, header_of: Callable[[pb.Answers], bytes]
-    ) -> None:
+    def __init__(self, context: NodeContext, gateway: Gateway) -> None:
         self.context = context
         self.gateway = gateway
-        self.header_of = header_of
-        self.gets = _RowGets(context, gateway, header_of)
         self._pacer = Pacer(PASS_S)
         self._shared_pacers: defaultdict[str, Pacer] = defaultdict(partial(Pacer, PASS_S / SHARED_PASS_PARTS))
 
@@ -116,47 +110,29 @@ class Runner:
                 response.failed += 1
                 self.context.traffic.failed(row.reason)
             result.sequence = first_sequence and first_sequence + at
-        headers = {row.header for row in found if isinstance(row, Success)}
-        self.merge(headers, response.header)
+        self.merge({row.origin for row in found if isinstance(row, Success)}, response.header)
         return response
 
-    def merge(self, encoded: Iterable[bytes], merged: pb.Header) -> None:
-        """Fills one header for the answers of several shards. encoded: results of `header_of`."""
-        context, headers = self.context, [pb.GetResponse.FromString(each).header for each in encoded]
+    def merge(self, origins: Collection[Origin], merged: pb.Header) -> None:
+        """Fills one header for the answers of several shards."""
+        context = self.context
         merged.node = context.node
-        merged.stamp_ms = min((header.stamp_ms for header in headers), default=context.wall_ms())
-        if headers:
-            merged.level = max(header.level for header in headers)
-            merged.by_lease = any(header.by_lease for header in headers)
-            if all(header.HasField("age_ms") for header in headers):
-                merged.age_ms = max(header.age_ms for header in headers)
-        entries = [entry for header in headers for entry in header.token.entries]
-        entries.sort(key=lambda entry: (entry.start, entry.index))
+        merged.stamp_ms = min(
+            (each.stamp_ms or context.wall_ms() for each in origins), default=context.wall_ms()
+        )
+        if origins:
+            merged.level = types.Level.ValueType(max(each.level for each in origins))
+            merged.by_lease = any(each.by_lease for each in origins)
+            if all(each.age_ms is not None for each in origins):
+                merged.age_ms = max(each.age_ms or 0 for each in origins)
+        entries = sorted((each.token_entry for each in origins), key=lambda entry: (entry.start, entry.index))
         merged.token.cluster_id, merged.token.incarnation = context.cluster_id, context.incarnation
-        merged.token.entries.extend(
-            {entry.group: entry for entry in entries}.values()
-        )  # the highest index stays
-
-
-class _RowGets(CallGets):
-    """The short path for the rows of a GetMany. The request of a `Get` is its run and its position."""
-
-    def _answer(self, _: Asking, rows: list[Get], found: Iterable[Value], header: bytes, __: Origin) -> None:
-        for get, value in zip(rows, found, strict=True):
-            run, at = get.request
-            run.end_row(at, Success(header, short_answers.result(b"", value)))
-
-    def _pass_on(self, get: Get) -> None:
-        run, at = get.request
-        run.submit(at)
-
-    def _fail(self, get: Get, problem: HoldfastError) -> None:
-        run, at = get.request
-        run.end_row(at, problem)
+        for latest in {entry.group: entry for entry in entries}.values():
+            merged.token.entries.add(**latest._asdict())
 
 
 def _size_of(row: Found) -> int:
-    return len(row.header) + len(row.result) if isinstance(row, Success) else 0
+    return sum(map(len, row.origin.span)) + len(row.result) if isinstance(row, Success) else 0
 
 
 class _Run:
@@ -173,13 +149,10 @@ class _Run:
         self._answer = answer
         self._done = done
         self._found: list[Found] = [_NOT_STARTED] * rows.total
-        self._under_way: dict[int, Request | None] = {}  # None: it is on the short path
-        self._asking: Asking | None = None
-        if rows.reading is not None and not (call.is_forwarded or call.caller.has_node_secret):
-            self._asking = asking_of(rows.reading, runner.context)
+        self._under_way: dict[int, Request] = {}
         self._next = 0  # the first row that has not been started
         self._end = rows.total  # the first row that is left out
-        self._wave_end = WAVE_ROWS_MIN if rows.reading else rows.total
+        self._wave_end = WAVE_ROWS_MIN if rows.keys else rows.total
         self._own_bytes = self._results_bytes = 0  # both count as in flight
         self._timer: asyncio.TimerHandle | None = None
         self._is_queued = self._is_closed = False
@@ -196,7 +169,7 @@ class _Run:
             return
         self._is_closed = True
         self._stop_timer()
-        for request in filter(None, self._under_way.values()):
+        for request in self._under_way.values():
             self._runner.gateway.cancel(request)
         self._under_way, self._found = {}, []
         self._hold(self._next - self._rows.total, -self._own_bytes - self._results_bytes)
@@ -238,49 +211,32 @@ class _Run:
         stop = min(self._wave_end, self._end)
         for at in range(self._next, min(stop, self._next + STEP_ROWS)):
             self._next += 1
-            self._hold(-1, 0)  # its path counts it from here
-            self._under_way[at] = None
-            key = self._rows.keys[at] if self._asking is not None else b""
-            if self._asking is not None and 0 < len(key) <= limits.KEY_BYTES_MAX:
-                self._runner.gets.add(self._asking, Get(key, self._call, (self, at)))
-            else:
-                self.submit(at)
+            self._hold(-1, 0)  # the gateway counts it from here
+            try:
+                asked, key = self._rows.asked(at), self._rows.keys[at] if self._rows.keys else b""
+                self._under_way[at] = self._runner.gateway.submit(
+                    asked, self._call, partial(self._end_row, at), key
+                )
+            except HoldfastError as problem:
+                self._found[at] = problem.with_traceback(None)
         if self._next < stop or not self._under_way:
             self._wake()
         elif self._next < self._end:
             self._timer = asyncio.get_running_loop().call_later(WAVE_S_MAX, self._wake)
 
-    def submit(self, at: int) -> None:
-        """Starts a row on the general path, unless it is no longer wanted."""
-        if at in self._under_way:
-            try:
-                asked = self._rows.asked(at)
-                self._under_way[at] = self._runner.gateway.submit(asked, self._call, partial(self._take, at))
-            except HoldfastError as problem:
-                self.end_row(at, problem.with_traceback(None))
-
     # ---- results ----
 
-    def _take(self, at: int, found: Answered | HoldfastError) -> None:
-        if isinstance(found, HoldfastError):
-            self.end_row(at, found)
+    def _end_row(self, at: int, outcome: Answered | HoldfastError) -> None:
+        self._under_way.pop(at, None)
+        if isinstance(outcome, Answered):
+            self._keep(at, Success(outcome.origin, outcome.encoded(0)))
         else:
-            self.end_row(at, Success(self._runner.header_of(found.answers), found.result.SerializeToString()))
-
-    def end_row(self, at: int, found: Found) -> None:
-        """Takes the outcome of a row, unless it is no longer wanted."""
-        if at not in self._under_way:
-            return
-        del self._under_way[at]
-        if isinstance(found, HoldfastError):
-            self._found[at] = found
-        else:
-            self._keep(at, found)
+            self._found[at] = outcome
         if not self._under_way:
             self._wake()
 
     def _keep(self, at: int, row: Success) -> None:
-        size_bytes, is_read = _size_of(row), self._rows.reading is not None
+        size_bytes, is_read = _size_of(row), bool(self._rows.keys)
         if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
             self._found[at] = refusal
             return

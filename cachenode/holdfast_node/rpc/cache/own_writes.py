@@ -5,9 +5,7 @@ The token of a frame cannot cover the writes that were still unanswered when the
 
 from __future__ import annotations
 
-from holdfast._shared.protocol import wire
-from holdfast.token import Token
-from holdfast.v1 import cache_pb2 as pb
+from holdfast.token import Token, TokenEntry
 
 
 class OwnWrites:
@@ -17,9 +15,9 @@ class OwnWrites:
         self._token = Token()
         self._is_complete = True
 
-    def add(self, answers: pb.Answers) -> None:
+    def add(self, entry: TokenEntry) -> None:
         """Records the shard and the log index of a write."""
-        self._is_complete &= self._token.raise_to(wire.token_entry(answers.token))
+        self._is_complete &= self._token.raise_to(entry)
 
     def are_covered_by(self, token: Token, start: bytes, end: bytes) -> bool:
         """Whether a read of the positions [start, end) with this token sees all of the writes."""

@@ -9,6 +9,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -23,6 +24,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.shard.origin import Origin
 
 SCAN_STEPS_MAX: Final = 64
 DELETE_STEPS_MAX: Final = 16
@@ -30,8 +32,8 @@ DELETE_STEPS_MAX: Final = 16
 SCAN_TIME_SHARE: Final = 0.25
 """After this share of its time, a scan answers with an empty page."""
 
-Finished = Callable[[Answered | HoldfastError, list[pb.Answers]], None]
-"""Takes the result for the caller, and the answers before the last one."""
+Finished = Callable[[Answered | HoldfastError, list[Origin]], None]
+"""Takes the result for the caller, and the origins of the earlier parts."""
 
 
 class _Walk:
@@ -45,12 +47,12 @@ class _Walk:
         self._asked = asked
         self._call = call
         self._done = done
-        self._earlier: list[pb.Answers] = []
+        self._earlier: list[Origin] = []
 
     def _submit(self, operation: pb.Operation, take: Callable[[Answered | HoldfastError], None]) -> None:
         try:
             if not self._call.is_over:
-                self._gateway.submit(self._asked._replace(operation=operation), self._call, take)
+                self._gateway.submit(replace(self._asked, operation=operation), self._call, take)
         except HoldfastError as problem:
             take(problem.with_traceback(None))
 
@@ -74,7 +76,7 @@ class ScanWalk(_Walk):
             self._done(found, self._earlier)
             return
         self._empty = found
-        self._earlier.append(found.answers)
+        self._earlier.append(found.origin)
         call.is_admitted = True
         setattr(self._asked.operation.scan, "from", page.next)
         self.start()
@@ -87,7 +89,7 @@ class DeleteWalk(_Walk):
 
     def start(self) -> None:
         """Raises HoldfastError if the range as a whole is refused."""
-        namespace, operation = self._asked[:2]
+        namespace, operation = self._asked.namespace, self._asked.operation
         keys = operation.delete.range
         self._is_hashed = self._context.routing.hashed_by(namespace) is not None
         # Without places, a caller of an ordered namespace retries its request, and so starts over each time.
@@ -129,7 +131,7 @@ class DeleteWalk(_Walk):
         result, total = found.result, self._total
         total.deleted += result.deleted
         total.revision = result.revision or total.revision
-        self._earlier.append(found.answers)
+        self._earlier.append(found.origin)
         if result.more:
             names_start = self._resumes or len(self._earlier) > 1  # an empty one could widen the range
             self._finish(result.next or (self._part.start if names_start else b""))

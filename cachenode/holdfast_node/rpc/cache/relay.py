@@ -1,7 +1,7 @@
 """Serves the frames of a stream that the node forwards: all without a session, and those with `forward`.
 
-Each operation is treated like a unary call. It waits for its turn (key_order.py). Then a get takes the short
-path (call_gets.py), and everything else the gateway, which finds the leader and retries.
+Each operation is treated like a unary call. It waits for its turn (key_order.py). Then it goes to the
+gateway, which finds the leader and retries.
 
 Invariants:
 - Every operation gets one result, by its deadline. In a session, that is the deadline of its frame. Without
@@ -21,13 +21,12 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import lru_cache, partial
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Final
 
 from holdfast._shared import retry, system
-from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import namespace_span, position
 from holdfast.token import Token
@@ -38,22 +37,20 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.network.pacer import Pacer
 from holdfast_node.quotas.tenants.tenants import Tenant
-from holdfast_node.requests import admission, messages
+from holdfast_node.requests import admission, messages, responses
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Asked, Request
+from holdfast_node.requests.request import Answered, Asked, Request, for_gets
 from holdfast_node.requests.write_run import VERDICTS
-from holdfast_node.rpc.cache import frame_operations, ranges, short_answers
-from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
+from holdfast_node.rpc.cache import frame_operations, ranges
+from holdfast_node.rpc.cache.frame import Frame
 from holdfast_node.rpc.cache.frame_operations import Parsed
 from holdfast_node.rpc.cache.key_order import Access, KeyOrder, Turn
 from holdfast_node.rpc.cache.own_writes import OwnWrites
-from holdfast_node.rpc.cache.queued_frame import PARSED_BYTES_MAX, Frame
-from holdfast_node.rpc.cache.unary_gets import asking_of
 from holdfast_node.rpc.text import add_text
 from holdfast_node.shard.deadlines import Deadlines
-from holdfast_node.shard.gets import Found
+from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +68,8 @@ ORDERED_KEYS_MAX: Final = 8192
 """For `KeyOrder.size` of a stream without a session."""
 KEYS_AN_OPERATION: Final = 8
 """So many keys of a transaction count as one further operation in flight."""
-_CACHED_ASKING_BYTES: Final = 512
+PARSED_BYTES_MAX: Final = limits.KIB
+"""A larger operation is not kept parsed while it waits."""
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
 
@@ -82,33 +80,30 @@ class Relays:
         self.context = context
         self.gateway = gateway
         self.pacer_of = pacer_of
-        self.gets = _RelayedGets(context, gateway, lambda _: b"")
-        self.waiting: Deadlines[_Operation] = Deadlines(context.now, context.call_at)
+        self.waiting: Deadlines[Operation] = Deadlines(context.now, context.call_at)
 
 
 class _RelayedFrame:
-    """A frame, and what its operations share. askings: by the encoded field `get`."""
+    """A frame, and what its operations share."""
 
-    __slots__ = ("askings", "frame", "order", "unread", "wants_text")
+    __slots__ = ("frame", "order", "unread", "wants_text")
 
     def __init__(
-        self, frame: Frame, operations: Sequence[bytes], order: KeyOrder[_Operation], *, wants_text: bool
+        self, frame: Frame, operations: Sequence[bytes], order: KeyOrder[Operation], *, wants_text: bool
     ) -> None:
         self.frame = frame
         self.unread: Iterator[tuple[int, bytes]] = enumerate(operations)
         self.order = order
         self.wants_text = wants_text
-        self.askings: dict[bytes, Asking | None] = {}
 
 
-class _Operation(Call):
+class Operation(Call):
     """One operation, as the call that the gateway expects. It ends when its result has been sent.
 
     Attributes:
         parsed: None while a large one waits: parsed, it could take 35 times the memory that it counts for.
         request: while the gateway has it.
-        origin, result: the encoded fields of its `Answers` apart from the results, and its `Result`, which
-            is never empty.
+        origin, result: where its result is from, and that encoded `Result`, which is never empty.
         passed: encoded answers without results, for the tokens of the shards that a range has passed.
         expected_bytes: the size of a result that was dropped.
         weight: what its keys count for, until it has a result.
@@ -118,7 +113,7 @@ class _Operation(Call):
         "data", "expected_bytes", "has_started", "of", "origin", "parsed", "passed", "relay", "request",
         "result", "sequence", "turn", "weight",
     )  # fmt: skip
-    origin: bytes
+    origin: Origin
 
     def __init__(self, relay: Relay, of: _RelayedFrame, data: bytes) -> None:
         frame = of.frame
@@ -128,7 +123,7 @@ class _Operation(Call):
         self.data = data
         self.sequence = self.expected_bytes = self.weight = 0
         self.parsed: Parsed | None = None
-        self.turn: Turn[_Operation] | None = None
+        self.turn: Turn[Operation] | None = None
         self.request: Request | None = None
         self.has_started = False
         self.result = self.passed = b""
@@ -151,28 +146,24 @@ class _Operation(Call):
 
 
 class Relay:
-    """The forwarded frames of one stream. ready: the operations whose results can be sent."""
+    """The forwarded frames of one stream."""
 
-    def __init__(self, relays: Relays, call: Call, wake: Callable[[], None]) -> None:
-        """call: of the stream. wake: called when results are ready."""
+    def __init__(self, relays: Relays, call: Call, add_result: Callable[[Operation], None]) -> None:
+        """call: of the stream. add_result: queues an operation whose result can be sent."""
         self.call = call
-        self.ready: deque[_Operation] = deque()
         self._relays = relays
         self._context = relays.context
-        self._wake = wake
+        self._add_result = add_result
         self._frames: deque[_RelayedFrame] = deque()  # those with unread operations
-        self._may_start: deque[_Operation] = deque()
+        self._may_start: deque[Operation] = deque()
         self._order = KeyOrder(self._may_start)  # of the frames without a session
         self._own_writes = OwnWrites()
-        self._unsent: dict[_Operation, None] = {}
-        self._sending: list[_Operation] = []
+        self._unsent: dict[Operation, None] = {}
+        self._sending: list[Operation] = []
         self._is_step_due = False
         self._ready_bytes = 0
         self._client_read_at = -math.inf  # when it last took a response that held up operations
         self._expected_bytes = 0  # of the reads that have started again
-        # The results of one shard and batch come in a row, and share their origin.
-        self._last_answers: pb.Answers | None = None
-        self._last_origin = b""
 
     @property
     def is_full(self) -> bool:
@@ -218,7 +209,7 @@ class Relay:
             else:
                 at, data = unread
                 room -= 1 + len(data) // OPERATION_BYTES
-                self._guarded(partial(self._read, at=at), _Operation(self, self._frames[0], data))
+                self._guarded(partial(self._read, at=at), Operation(self, self._frames[0], data))
         self._is_step_due = False
         self._step_soon()
 
@@ -228,17 +219,17 @@ class Relay:
             of = self._may_start[0].of if self._may_start else self._frames[0]
             self._relays.pacer_of(of.frame.tenant).defer(self._step)
 
-    def _guarded(self, act: Callable[[_Operation], None], operation: _Operation) -> None:
+    def _guarded(self, act: Callable[[Operation], None], operation: Operation) -> None:
         try:
             act(operation)
         except HoldfastError as problem:
-            self.fail(operation, problem.with_traceback(None))
+            self._fail(operation, problem.with_traceback(None))
         except Exception:  # no timer would end the operation
             log.exception("relay.failed")
             message = "an operation failed inside the node; its log has the stack: please report it"
-            self.fail(operation, error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN))
+            self._fail(operation, error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN))
 
-    def _read(self, operation: _Operation, at: int) -> None:
+    def _read(self, operation: Operation, at: int) -> None:
         """at: its position in its frame."""
         of, frame = operation.of, operation.of.frame
         self._unsent[operation] = None
@@ -266,12 +257,12 @@ class Relay:
         else:  # `_step` has started the earlier operations of its turn
             self._start(operation)
 
-    def _wait(self, operation: _Operation) -> None:
+    def _wait(self, operation: Operation) -> None:
         if len(operation.data) > PARSED_BYTES_MAX:
             operation.parsed = None
         self._relays.waiting.add(operation)
 
-    def expire(self, operation: _Operation) -> None:
+    def expire(self, operation: Operation) -> None:
         """Ends a waiting operation at its deadline, unless it has moved up meanwhile."""
         self._restart_timeout(operation)
         if operation.deadline > self._context.now():
@@ -284,9 +275,9 @@ class Relay:
         else:
             cause = "its turn on this node"
         message = f"the deadline has passed while the operation waited for {cause}"
-        self.fail(operation, error(Reason.DEADLINE, message))
+        self._fail(operation, error(Reason.DEADLINE, message))
 
-    def _restart_timeout(self, operation: _Operation) -> None:
+    def _restart_timeout(self, operation: Operation) -> None:
         """Counts the timeout from the latest progress of earlier operations, or of the client's reading."""
         turn = operation.turn
         if operation.of.frame.session or turn is None:
@@ -296,7 +287,7 @@ class Relay:
             operation.deadline += moved_at - operation.began
             operation.began = operation.waits_since = moved_at
 
-    def _start(self, operation: _Operation) -> None:
+    def _start(self, operation: Operation) -> None:
         """Its turn has begun."""
         if operation.result:
             return
@@ -312,11 +303,7 @@ class Relay:
             operation.parsed = _parsed(frame_operations.message_of(operation.data), frame)
         if turn.access in _READS and frame.token:
             operation.parsed = self._seeing_own_writes(operation.parsed, frame)
-        message = operation.parsed.operation
-        if turn.access is Access.READ and (asking := self._asking_of(operation.of, message)) is not None:
-            self._relays.gets.add(asking, Get(message.key, operation, None))
-        else:
-            self.submit(operation)
+        self._submit(operation)
 
     def _seeing_own_writes(self, parsed: Parsed, frame: Frame) -> Parsed:
         """Makes a SESSION read linearizable if its token could let it miss a write of this stream."""
@@ -336,15 +323,15 @@ class Relay:
         read.level = types.LEVEL_LINEARIZABLE
         return parsed._replace(is_changed=True)
 
-    def _leave_queue(self, operation: _Operation) -> None:
-        """From here on its path counts it."""
+    def _leave_queue(self, operation: Operation) -> None:
+        """From here on the gateway counts it."""
         if not operation.has_started:
             operation.has_started = True
             self._count(operation.of.frame, -1)
             self._relays.waiting.discard(operation)
             self._expected_bytes += operation.expected_bytes
 
-    def _start_again_later(self, operation: _Operation, size_bytes: int) -> None:
+    def _start_again_later(self, operation: Operation, size_bytes: int) -> None:
         """For a read whose result the stream has no room for. It keeps its turn."""
         self._expected_bytes -= operation.expected_bytes
         operation.has_started, operation.expected_bytes = False, size_bytes
@@ -354,38 +341,25 @@ class Relay:
         self._may_start.appendleft(operation)
         self._wait(operation)
 
-    def _asking_of(self, of: _RelayedFrame, message: pb.Operation) -> Asking | None:
-        """What a get asks for. None: it takes the general path, which has an error for it."""
-        frame = of.frame
-        if message.not_after_ms or not 0 < len(message.key) <= limits.KEY_BYTES_MAX:
-            return None
-        get = message.get.SerializeToString()
-        if len(get) + len(frame.namespace) > _CACHED_ASKING_BYTES:
-            return None
-        if message.get.level != types.LEVEL_SESSION:
-            return _asking_without_token(frame.namespace, get)
-        if get not in of.askings:
-            of.askings[get] = asking_of(Asked(frame.namespace, message, token=frame.token), self._context)
-        return of.askings[get]
-
-    def submit(self, operation: _Operation) -> None:
-        """Starts an operation on the general path."""
-        if not operation.is_over:
-            self._guarded(self._submit, operation)
-
-    def _submit(self, operation: _Operation) -> None:
+    def _submit(self, operation: Operation) -> None:
         frame, parsed, turn = operation.of.frame, operation.parsed, operation.turn
         assert parsed is not None, "it has started"
         assert turn is not None, "it has started"
         message, relays = parsed.operation, self._relays
-        is_session_read = types.LEVEL_SESSION in (message.get.level, message.scan.level)
-        if is_session_read:
-            messages.check_token_size(frame.token)
+        done, token = partial(self._take, operation), b""
+        if frame.token and types.LEVEL_SESSION in (message.get.level, message.scan.level):
+            messages.check_token_size(token := frame.token)
+        if parsed.access is Access.READ:
+            if message.not_after_ms:
+                raise messages.invalid("not_after_ms", "is for writes only")
+            asked = for_gets(frame.namespace, message.get, token, is_row=True)
+            operation.request = relays.gateway.submit(asked, operation, done, message.key)
+            return
         asked = Asked(
             frame.namespace,
             message,
             frame.session,
-            token=frame.token if is_session_read else b"",
+            token=token,
             answered_below=frame.answered_below if frame.session else 0,
             is_row=True,
             encoded=operation.data if frame.session and not parsed.is_changed else b"",
@@ -393,68 +367,51 @@ class Relay:
         )
         # A session knows the map, so its ranges end with their shards, as they do without `forward`.
         if parsed.access is Access.READ_RANGE and not frame.session:
-            ranges.ScanWalk(
-                self._context, relays.gateway, asked, operation, partial(self._take, operation)
-            ).start()
+            ranges.ScanWalk(self._context, relays.gateway, asked, operation, done).start()
         elif parsed.access is Access.WRITE_RANGE and message.delete.paged and not frame.session:
-            ranges.DeleteWalk(
-                self._context, relays.gateway, asked, operation, partial(self._take, operation)
-            ).start()
+            ranges.DeleteWalk(self._context, relays.gateway, asked, operation, done).start()
         else:
-            operation.request = relays.gateway.submit(asked, operation, partial(self._take, operation))
+            operation.request = relays.gateway.submit(asked, operation, done)
 
     # ---- results in ----
 
     def _take(
-        self, operation: _Operation, found: Answered | HoldfastError, earlier: Sequence[pb.Answers] = ()
+        self, operation: Operation, found: Answered | HoldfastError, earlier: Sequence[Origin] = ()
     ) -> None:
         if operation.is_over:  # nothing cancels the walk of a range
             return
         if isinstance(found, HoldfastError):
             if found.reason in VERDICTS:
                 self._note_progress(operation)
-            self.fail(operation, found)
+            self._fail(operation, found)
             return
         if operation.turn is not None and operation.turn.access not in _READS:
-            for answers in (*earlier, found.answers):
-                self._own_writes.add(answers)
-        result = found.result
-        result.sequence = operation.sequence
+            for origin in (*earlier, found.origin):
+                self._own_writes.add(origin.token_entry)
         if operation.of.wants_text:
+            result = found.result
             add_text(
                 result, keys_only=operation.parsed is not None and operation.parsed.operation.scan.keys_only
             )
-        for answers in earlier:
-            operation.passed += short_answers.relayed_field(
-                self.origin_of(answers), (), operation.of.frame.tag
-            )
-        self.succeed(operation, self.origin_of(found.answers), result.SerializeToString())
+            found = Answered(found.origin, result)
+        for origin in earlier:
+            operation.passed += responses.answers_field(origin, (), operation.of.frame.tag)
+        self._succeed(operation, found.origin, found.encoded(operation.sequence))
 
-    def origin_of(self, answers: pb.Answers) -> bytes:
-        """What the answers say about their shard, encoded."""
-        if answers is not self._last_answers:
-            fields = {field.name: value for field, value in answers.ListFields()}
-            for name in ("results", "tag", "hot_keys"):
-                fields.pop(name, None)
-            self._last_answers, self._last_origin = answers, pb.Answers(**fields).SerializeToString()
-        return self._last_origin
-
-    def succeed(self, operation: _Operation, origin: bytes, result: bytes) -> None:
+    def _succeed(self, operation: Operation, origin: Origin, result: bytes) -> None:
         """Ends an operation with an encoded result."""
-        if operation.is_over:
-            return
         if len(result) > UNCHECKED_RESULT_BYTES and operation.turn and operation.turn.access in _READS:
             if self._ready_bytes >= UNSENT_BYTES_MAX:
                 self._start_again_later(operation, len(result))
                 return
             tenant = operation.of.frame.tenant
             if refusal := admission.refusal(self._context, tenant, len(result), 1, 0):
-                self.fail(operation, refusal)
+                self._fail(operation, refusal)
                 return
         self._note_progress(operation)
         self._finish(operation, origin, result, "")
 
-    def _note_progress(self, operation: _Operation) -> None:
+    def _note_progress(self, operation: Operation) -> None:
         if operation.turn is not None:
             operation.turn.progress.record(self._time_of_progress())
 
@@ -463,11 +420,11 @@ class Relay:
         self._relays.waiting.expire_now()
         return self._context.now()
 
-    def fail(self, operation: _Operation, problem: HoldfastError) -> None:
+    def _fail(self, operation: Operation, problem: HoldfastError) -> None:
         """Ends an operation with an error, unless it has ended."""
         if operation.is_over or operation.result:
             return
-        turn, answers = operation.turn, operation.request and operation.request.refused_in
+        turn, request = operation.turn, operation.request
         if (
             turn
             and turn.access not in _READS
@@ -476,13 +433,13 @@ class Relay:
         ):
             operation.of.order.refuse_writes(turn, problem.under(Outcome.REFUSED))
         self._context.traffic.failed(problem.reason)
-        origin = self.origin_of(answers or pb.Answers(node=self._context.node))
+        origin = (request.refused_by if request else None) or Origin(self._context.node)
         result = pb.Result(
             sequence=operation.sequence, error=messages.error_message(problem), revision=problem.revision
         )
         self._finish(operation, origin, result.SerializeToString(), problem.reason.name)
 
-    def _finish(self, operation: _Operation, origin: bytes, result: bytes, reason: str) -> None:
+    def _finish(self, operation: Operation, origin: Origin, result: bytes, reason: str) -> None:
         context = self._context
         self._leave_queue(operation)
         operation.origin, operation.result = origin, result
@@ -498,9 +455,7 @@ class Relay:
             assert context.tracer is not None, "it has started the span"
             span.ended, span.error = context.now(), reason
             context.tracer.export(span, METHOD, {"rpc.method": METHOD})
-        if not self.ready:
-            self._wake()
-        self.ready.append(operation)
+        self._add_result(operation)
         if operation.turn is not None:
             operation.of.order.end(operation, operation.turn)
             operation.turn = None
@@ -508,34 +463,29 @@ class Relay:
 
     # ---- results out ----
 
-    def take(self) -> tuple[bytes, dict[Frame, int]]:
-        """The next response, and how many operations of each frame it answers. Call `release` after it."""
+    def encode(self, operations: list[Operation]) -> tuple[list[bytes], dict[Frame, int]]:
+        """Returns the fields of a response, and how many operations of each frame it answers."""
         if self._is_backed_up:
             self._client_read_at = self._time_of_progress()
-        room, sending = limits.RESPONSE_FREE_BYTES, self._sending
-        while self.ready and (len(self.ready[0].result) <= room or not sending):
-            operation = self.ready.popleft()
-            sending.append(operation)
-            room -= len(operation.result) + len(operation.passed)
-            self._ready_bytes -= operation.unsent_bytes
+        self._sending = operations
+        self._ready_bytes -= sum([operation.unsent_bytes for operation in operations])
         self._step_soon()
-        fields = [operation.passed for operation in sending if operation.passed]
+        fields = [operation.passed for operation in operations if operation.passed]
         answered: dict[Frame, int] = {}
-        for (frame, origin), operations in groupby(sending, lambda each: (each.of.frame, each.origin)):
-            results = [operation.result for operation in operations]
-            fields.append(short_answers.relayed_field(origin, results, frame.tag))
+        for (frame, origin), alike in groupby(operations, lambda each: (each.of.frame, each.origin)):
+            results = [operation.result for operation in alike]
+            fields.append(responses.answers_field(origin, results, frame.tag))
             answered[frame] = answered.get(frame, 0) + len(results)
-        return b"".join(fields), answered
+        return fields, answered
 
     def release(self) -> None:
         """The last response has been sent."""
         sent, self._sending = self._sending, []
-        self._last_answers = None  # it has values
         for operation in sent:
             del self._unsent[operation]
             self._end(operation)
 
-    def _end(self, operation: _Operation) -> None:
+    def _end(self, operation: Operation) -> None:
         self._context.hold(operation.of.frame.tenant, 0, -operation.unsent_bytes)
         operation.end()
 
@@ -546,51 +496,9 @@ class Relay:
             self._end(operation)
             if operation.request is not None:
                 self._relays.gateway.cancel(operation.request)
-        for each in (self._unsent, self._frames, self._may_start, self.ready, self._sending):
+        for each in (self._unsent, self._frames, self._may_start, self._sending):
             each.clear()
-
-
-@lru_cache(maxsize=256)
-def _asking_without_token(namespace: str, get: bytes) -> Asking | None:
-    return asking_of(Asked(namespace, pb.Operation(get=pb.Get.FromString(get))), None)
 
 
 def _parsed(message: pb.Operation, frame: Frame) -> Parsed:
     return frame_operations.parsed(message, has_session=bool(frame.session), has_token=bool(frame.token))
-
-
-class _RelayedGets(CallGets):
-    """The short path for the gets of all relays. The call of a `Get` is its operation."""
-
-    def _answer(self, _: Asking, rows: list[Get], found: Iterable[Found], __: bytes, origin: Origin) -> None:
-        context = self._context
-        encoded_origin = b""
-        for get, value in zip(rows, found, strict=True):
-            operation = _operation_of(get)
-            if isinstance(origin, pb.Answers):
-                encoded_origin = operation.relay.origin_of(origin)
-            elif not encoded_origin:
-                encoded_origin = short_answers.origin_of(context, origin)
-            result = short_answers.result(b"\x08" + varint(operation.sequence), value)
-            if operation.of.wants_text:
-                result = _with_text(result)
-            operation.relay.succeed(operation, encoded_origin, result)
-
-    def _pass_on(self, get: Get) -> None:
-        operation = _operation_of(get)
-        operation.relay.submit(operation)
-
-    def _fail(self, get: Get, problem: HoldfastError) -> None:
-        operation = _operation_of(get)
-        operation.relay.fail(operation, problem)
-
-
-def _operation_of(get: Get) -> _Operation:
-    assert isinstance(get.call, _Operation), "only a relay adds gets"
-    return get.call
-
-
-def _with_text(result: bytes) -> bytes:
-    parsed = pb.Result.FromString(result)
-    add_text(parsed)
-    return parsed.SerializeToString()

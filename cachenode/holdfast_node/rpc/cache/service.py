@@ -2,8 +2,7 @@
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
 another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
-the calls that go from shard to shard. Gets and the writes of single keys first try their short paths
-(unary_gets.py, unary_writes.py).
+the calls that go from shard to shard.
 """
 
 from __future__ import annotations
@@ -18,7 +17,9 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.results import OpResult
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests import responses
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -29,14 +30,15 @@ from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
 from holdfast_node.rpc.cache.relay import Relays
 from holdfast_node.rpc.cache.stream import CacheStream
-from holdfast_node.rpc.cache.unary_gets import UnaryGets
-from holdfast_node.rpc.cache.unary_writes import WRITE_METHODS, UnaryWrites
 from holdfast_node.rpc.text import add_text
+from holdfast_node.shard.origin import Origin
 
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
 _SURE = frozenset((Reason.INVALID, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT))
+_WITH_TEXT = (pb.PutRequest, pb.DeleteRequest, pb.ScanRequest, pb.TxnRequest)
 
-Shape = Callable[[pb.Operation, pb.Result], Any]
+Result = pb.Result | OpResult
+Shape = Callable[[Any], Any]
 """Builds a response, without its header."""
 
 
@@ -49,10 +51,7 @@ class CacheService:
         self.history = HistoryCalls(context, forwarder).history
         self._streams: dict[CacheStream, None] = {}
         self._news: object = None  # what the streams were last told about
-        # The results of one shard and batch come in a row, and share their header.
-        self._last_answers: pb.Answers | None = None
-        self._last_header = b""
-        self._rows = many.Runner(context, gateway, self._header)
+        self._rows = many.Runner(context, gateway)
         self._relays = Relays(context, gateway, self._rows.pacer_of)
 
     def methods(self) -> list[Method]:
@@ -60,19 +59,14 @@ class CacheService:
         quick: dict[str, QuickHandler] = {
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
-        quick |= {"GetMany": self._get_many, "PutMany": self._put_many}
+        quick |= {"Get": self._get, "GetMany": self._get_many, "PutMany": self._put_many}
         others: dict[str, Handler] = {"History": self.history, "GetTime": self._time, "Stream": self.stream}
-        found = methods_of(pb, "Cache", others, quick)
-        context, gateway = self._context, self._gateway
-        shortcuts = {pb.GetRequest: UnaryGets(context, gateway, self._header).take}
-        for write in WRITE_METHODS:
-            shortcuts[write.request] = UnaryWrites(context, gateway, write, _status_of_write).take
         return [
             method._replace(
-                shortcut=shortcuts.get(method.request),
+                takes_bytes=method.request is pb.GetRequest,
                 refusal=_status_of_write if _is_write(method) else None,
             )
-            for method in found
+            for method in methods_of(pb, "Cache", others, quick)
         ]
 
     # ---- the stream -----------------------------------------------------------------
@@ -118,9 +112,23 @@ class CacheService:
             return pb.GetTimeResponse(stamp_ms=context.wall_ms())
         return pb.GetTimeResponse(stamp_ms=self._gateway.stamp_ms(entry.group))
 
+    def _get(self, request: bytes, call: Call, done: Done) -> None:
+        asked, wants_text, key = unary.get_of(request)
+        self._gateway.submit(asked, call, partial(self._answer_get, key, wants_text, done), key)
+
+    def _answer_get(self, key: bytes, wants_text: bool, done: Done, found: Answered | HoldfastError) -> None:
+        if not isinstance(found, Answered):
+            done(found)
+            return
+        response = responses.get_response(responses.header_field(self._context, found.origin), key, found.raw)
+        if wants_text:
+            add_text(message := pb.GetResponse.FromString(response))
+            response = message.SerializeToString()
+        done(response)
+
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         asked = unary.asked(request)
-        if call.metadata and call.idempotency_key and shape not in (_get, _scan):
+        if call.metadata and call.idempotency_key and shape is not _scan:
             asked = idempotency.identified(asked, call, self._context)
         if call.is_repeated and not asked.session and (refusal := unary.repeat_problem(asked.operation)):
             raise refusal
@@ -136,8 +144,8 @@ class CacheService:
             answer(problem.with_traceback(None))
 
     def _delete_page(self, request: pb.DeleteRequest, asked: Asked, call: Call, done: Done) -> None:
-        def shape(operation: pb.Operation, result: pb.Result) -> pb.DeleteResponse:
-            response = _delete(operation, result)
+        def shape(result: Result) -> pb.DeleteResponse:
+            response = _delete(result)
             response.uncounted = walk.is_uncounted
             return response
 
@@ -153,38 +161,20 @@ class CacheService:
         call: Call,
         done: Done,
         found: Answered | HoldfastError,
-        earlier: Sequence[pb.Answers] = (),
+        earlier: Sequence[Origin] = (),
     ) -> None:
         """earlier: of the shards that the call has passed."""
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
-            done(problem if shape in (_get, _scan) else _status_of_write(request, call, problem))
+            done(problem if shape is _scan else _status_of_write(request, call, problem))
             return
-        answers, result = found
-        response = shape(asked.operation, result)
-        if getattr(request, "text", False):
+        response = shape(found.raw)
+        if type(request) in _WITH_TEXT and request.text:
             add_text(response, keys_only=asked.operation.scan.keys_only)
         if earlier:
-            self._rows.merge(map(self._header, (*earlier, answers)), response.header)
-        done((b"" if earlier else self._header(answers)) + response.SerializeToString())
-
-    def _header(self, answers: pb.Answers) -> bytes:
-        """The field `header`, which is the first of every response."""
-        if answers is self._last_answers:
-            return self._last_header
-        context, response = self._context, pb.GetResponse()
-        header = response.header
-        header.node, header.level, header.applied_index = answers.node, answers.level, answers.applied_index
-        header.stamp_ms = answers.stamp_ms or context.wall_ms()
-        if answers.HasField("age_ms"):
-            header.age_ms = answers.age_ms
-        if answers.by_lease:
-            header.by_lease = True
-        token = header.token
-        token.cluster_id, token.incarnation = context.cluster_id, context.incarnation
-        token.entries.append(answers.token)
-        self._last_answers, self._last_header = answers, response.SerializeToString()
-        return self._last_header
+            self._rows.merge((*earlier, found.origin), response.header)
+        header = b"" if earlier else responses.header_field(self._context, found.origin)
+        done(header + response.SerializeToString())
 
     # ---- GetMany and PutMany ------------------------------------------------------------
 
@@ -273,25 +263,15 @@ def _status_of_write(request: Any, call: Call, problem: HoldfastError) -> Status
 # ---- answers --------------------------------------------------------------------------
 
 
-def _value(result: pb.Result) -> bytes | None:
-    return result.value if result.HasField("value") else None
+def _value(result: Result) -> bytes | None:
+    return result.value if isinstance(result, OpResult) or result.HasField("value") else None
 
 
-def _get(operation: pb.Operation, result: pb.Result) -> pb.GetResponse:
-    if not result.HasField("value"):
-        return pb.GetResponse()
-    response = pb.GetResponse(found=True)
-    item = response.item  # filled in place, which saves a copy of the value
-    item.key, item.value = operation.key, result.value
-    item.revision, item.ttl_ms = result.revision, result.ttl_ms
-    return response
-
-
-def _put(_: pb.Operation, result: pb.Result) -> pb.PutResponse:
+def _put(result: Result) -> pb.PutResponse:
     return pb.PutResponse(revision=result.revision, previous=_value(result))
 
 
-def _delete(_: pb.Operation, result: pb.Result) -> pb.DeleteResponse:
+def _delete(result: Result) -> pb.DeleteResponse:
     return pb.DeleteResponse(
         revision=result.revision,
         deleted=result.deleted,
@@ -301,28 +281,27 @@ def _delete(_: pb.Operation, result: pb.Result) -> pb.DeleteResponse:
     )
 
 
-def _compare_and_set(_: pb.Operation, result: pb.Result) -> pb.CompareAndSetResponse:
+def _compare_and_set(result: Result) -> pb.CompareAndSetResponse:
     return pb.CompareAndSetResponse(revision=result.revision)
 
 
-def _increment(_: pb.Operation, result: pb.Result) -> pb.IncrementResponse:
+def _increment(result: Result) -> pb.IncrementResponse:
     return pb.IncrementResponse(revision=result.revision, number=result.number)
 
 
-def _touch(_: pb.Operation, result: pb.Result) -> pb.TouchResponse:
+def _touch(result: Result) -> pb.TouchResponse:
     return pb.TouchResponse(revision=result.revision)
 
 
-def _scan(_: pb.Operation, result: pb.Result) -> pb.ScanResponse:
+def _scan(result: pb.Result) -> pb.ScanResponse:
     return pb.ScanResponse(page=result.page)
 
 
-def _txn(_: pb.Operation, result: pb.Result) -> pb.TxnResponse:
+def _txn(result: pb.Result) -> pb.TxnResponse:
     return pb.TxnResponse(result=result.txn)
 
 
 _SHAPES: dict[str, Shape] = {
-    "Get": _get,
     "Put": _put,
     "Delete": _delete,
     "CompareAndSet": _compare_and_set,

@@ -10,7 +10,7 @@ Pure: no clock, network, files. Raises nothing but HoldfastError.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -22,9 +22,14 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.requests import messages
-from holdfast_node.requests.request import Asked
+from holdfast_node.requests.request import Asked, for_gets
 from holdfast_node.rpc import convert
 
+_GET_BYTES_MIN = 5
+_OPTIONS_BYTES_MAX = 16  # of the fields after the key of a GetRequest, if there is no token among them
+_ONE_BYTE_END = 128  # a smaller size takes one byte
+# Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
+_FIRST_TAG, _KEY_TAG, _KEY_TEXT_TAG = 0x0A, 0x12, 0x1A
 # Fields of a unary request, the operation's field that each became, and its name in the request.
 _GIVEN_AS = (
     ("request_id", "not_after_ms", "request_id.not_after_ms"),
@@ -40,11 +45,11 @@ _GIVEN_AS = (
 )
 
 
-def _key(key: pb.Key) -> tuple[str, bytes]:
-    name = key.WhichOneof("name")
-    if name is None:
+def _key(name: pb.Key) -> tuple[str, bytes]:
+    key = name.key or name.key_text.encode()
+    if not key and name.WhichOneof("name") is None:
         raise messages.invalid("key", "is required: key, or key_text")
-    return key.namespace or DEFAULT_NAMESPACE, key.key if name == "key" else key.key_text.encode()
+    return name.namespace or DEFAULT_NAMESPACE, key
 
 
 def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
@@ -105,10 +110,42 @@ def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
     return data
 
 
-def _get(request: pb.GetRequest) -> Asked:
+def get_of(data: bytes) -> tuple[Asked, bool, bytes]:
+    """What an encoded GetRequest asks for, whether it wants text, and its key. Raises HoldfastError.
+
+    Most requests differ only in their keys, so what the bytes around the key mean is cached.
+    """
+    if len(data) >= _GET_BYTES_MIN:
+        # The field `key`: tag, size, [tag, size, namespace], tag, size, key.
+        start, end = 6 + data[3] if data[2] == _FIRST_TAG else 4, 2 + data[1]
+        if start < end <= len(data) <= end + _OPTIONS_BYTES_MAX and (
+            known := _around_key(data[:start], data[end:])
+        ):
+            asked, wants_text, _ = known
+            key = data[start:end]
+            if data[start - 2] == _KEY_TAG or key.isascii():
+                return asked, wants_text, key
+    return _parse_get(data)
+
+
+@lru_cache(maxsize=1024)
+def _around_key(before: bytes, after: bytes) -> tuple[Asked, bool, bytes] | None:
+    """Parses the request with another key of the same size. None: these bytes do not enclose its key."""
+    key_tag, key_size = before[-2:]
+    if before[0] != _FIRST_TAG or key_tag not in (_KEY_TAG, _KEY_TEXT_TAG):
+        return None
+    if before[1] >= _ONE_BYTE_END or before[1] != len(before) - 2 + key_size:
+        return None
+    if convert.parsed(pb.GetRequest, after).HasField("key"):
+        return None
+    return _parse_get(before + b"k" * key_size + after)
+
+
+def _parse_get(data: bytes) -> tuple[Asked, bool, bytes]:
+    request = convert.parsed(pb.GetRequest, data)
     namespace, key = _key(request.key)
-    operation = pb.Operation(key=key, get=request.get)
-    return Asked(namespace, operation, token=_session_token(operation.get, request.token))
+    token = _session_token(request.get, request.token)
+    return for_gets(namespace, request.get, token), request.text, key
 
 
 def _put(request: pb.PutRequest) -> Asked:
@@ -212,7 +249,6 @@ def _text_key(part: Any, field: str) -> bytes:
 
 
 _READERS: dict[type, Callable[[Any], Asked]] = {
-    pb.GetRequest: _get,
     pb.PutRequest: _put,
     pb.DeleteRequest: _delete,
     pb.CompareAndSetRequest: _compare_and_set,
@@ -224,7 +260,7 @@ _READERS: dict[type, Callable[[Any], Asked]] = {
 
 
 def asked(request: Any) -> Asked:
-    """What a unary request of holdfast.v1.Cache asks for. Raises HoldfastError."""
+    """What a write or a scan of holdfast.v1.Cache asks for. Raises HoldfastError."""
     found = _READERS[type(request)](request)
     if found.operation.ByteSize() > limits.OPERATION_BYTES_MAX:
         raise as_given(_too_large(found.operation), request)
@@ -249,14 +285,13 @@ class Rows(NamedTuple):
     Attributes:
         size_bytes: of the request.
         asked: of the row with this number. Raises HoldfastError.
-        reading, keys: of a GetMany: what each row asks for apart from its key, and the keys.
+        keys: of a GetMany. A PutMany has them in its operations.
     """
 
     namespace: str
     total: int
     size_bytes: int
     asked: Callable[[int], Asked]
-    reading: Asked | None = None
     keys: Sequence[bytes] = ()
 
 
@@ -270,12 +305,8 @@ def rows_of_get(request: pb.GetManyRequest) -> Rows:
     get.CopyFrom(request.get)
     token = _session_token(get, request.token)
     keys = request.keys or [text.encode() for text in request.keys_text]
-    reading = Asked(namespace, pb.Operation(get=get), token=token, is_row=True)
-
-    def row(at: int) -> Asked:
-        return _checked_row(reading._replace(operation=pb.Operation(key=keys[at], get=get)))
-
-    return Rows(namespace, total, size_bytes, row, reading, keys)
+    shared = for_gets(namespace, get, token, is_row=True)
+    return Rows(namespace, total, size_bytes, lambda _: shared, keys)
 
 
 def rows_of_put(request: pb.PutManyRequest) -> Rows:
@@ -315,14 +346,8 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
     fill_value(operation.put, row, "put")
     if name.session:
         operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
-    return _checked_row(
-        Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
-    )
-
-
-def _checked_row(row: Asked) -> Asked:
-    check_size(row.operation)
-    return row
+    check_size(operation)
+    return Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
 
 
 def check_size(operation: pb.Operation) -> None:

@@ -176,7 +176,7 @@ def test_a_full_table_refuses_new_writes_but_answers_repeats(monkeypatch: pytest
     state = State()
     first = operation("increment", b"n", 1, **ADD)
     apply(state, first, session=SESSION)
-    monkeypatch.setattr(sessions, "REPEAT_TABLE_BYTES_MAX", state.stats()["session_bytes"])
+    monkeypatch.setattr(limits, "REPEAT_TABLE_BYTES_MAX", state.stats()["session_bytes"])
     new, repeat = apply(state, operation("increment", b"n", 2, **ADD), first, session=SESSION)
     assert (new.error, new.retry_after_ms > 0, repeat.number) == (Reason.BUSY, True, 1)
     assert apply(state, operation("increment", b"n", **ADD))[0].error == 0

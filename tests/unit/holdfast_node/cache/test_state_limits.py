@@ -47,7 +47,7 @@ def test_at_the_limit_only_writes_that_grow_are_refused(limit):
     assert keys_of(state) == [b"k0", b"k1", b"k3"]
 
 
-def test_the_fast_path_of_puts_keeps_to_a_limit_on_keys():
+def test_puts_keep_to_a_limit_on_keys():
     """It applies a whole run at once if all of it fits."""
     state = holding(0, Size(keys=4), Size(keys=4))
     puts = [operation("put", b"n%02d" % i, i + 1, value=b"v") for i in range(20)]

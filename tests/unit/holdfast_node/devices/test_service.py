@@ -1,10 +1,9 @@
-"""holdfast_node.devices.service and device_reads: the calls that arrive in one turn."""
+"""holdfast_node.devices.service: the calls that arrive in one turn."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -18,19 +17,18 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
-from holdfast_node.shard.gets import Gets
 
 from tests.one_node import config_of, led, one_node
 
 
 class Node:
-    """reads: how many keys were asked for, by path."""
+    """reads: how many keys each batch has read."""
 
     service: DevicesService
     client: holdfast.Client
 
     def __init__(self) -> None:
-        self.reads: Counter[str] = Counter()
+        self.reads: list[int] = []
 
     async def sync(self, device: str, reported: Any = None, namespace: str = "") -> Any:
         """The response, or the reason of the error."""
@@ -53,21 +51,17 @@ Run = Callable[[Callable[[Node], Awaitable[None]]], None]
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    node, create, execute, start = Node(), DevicesService.__init__, Executor.run, Gets.start
+    node, create, execute = Node(), DevicesService.__init__, Executor.run
 
     def creating(self: DevicesService, *arguments: Any) -> None:
         node.service = self
         create(self, *arguments)
 
     def counting(self: Executor, batch: Any, data: Any, ops: Any) -> None:
-        node.reads.update("general" for op in ops if op.level for _ in op.keys())  # noqa: SIM118 - no dict
+        if ops[0].level:
+            node.reads.append(len(ops))
         execute(self, batch, data, ops)
 
-    def starting(self: Gets, *arguments: Any) -> None:
-        node.reads["short"] += len(self.places)
-        start(self, *arguments)
-
-    monkeypatch.setattr(Gets, "start", starting)
     monkeypatch.setattr(DevicesService, "__init__", creating)
     monkeypatch.setattr(Executor, "run", counting)
 
@@ -81,7 +75,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return lambda test: asyncio.run(main(test))
 
 
-def test_syncs_read_on_the_short_path_and_each_gets_its_own_document(run: Run) -> None:
+def test_syncs_read_in_one_batch_and_each_gets_its_own_document(run: Run) -> None:
     """Also beside large values, and in an unknown namespace."""
 
     async def scenario(node: Node) -> None:
@@ -104,7 +98,7 @@ def test_syncs_read_on_the_short_path_and_each_gets_its_own_document(run: Run) -
             '{"d":1}',
             *[Reason.UNKNOWN_NAMESPACE] * 3,
         ]
-        assert node.reads == {"short": 8}  # one for the version of a deleted "new"
+        assert node.reads == [7, 1]  # one for the version of a deleted "new"
 
     run(scenario)
 
@@ -117,7 +111,7 @@ def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
-        assert node.reads.total() == 6
+        assert sum(node.reads) == 6
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
         assert (node.service._locks, node.service._tasks, node.service._behind_locks) == ({}, {}, 0)
 

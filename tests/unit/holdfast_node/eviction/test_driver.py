@@ -18,6 +18,7 @@ from holdfast_raft.consensus.group import ENTRY_BYTES_MAX
 from holdfast_raft.errors import Busy
 
 from tests.entries import apply, copy_of, keys_of, operation
+from tests.shard_reads import read_at
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, put
 
 VALUE = b"v" * 28
@@ -62,7 +63,7 @@ def store(replica, keys, value=VALUE, step=10):
 def read(replica, keys):
     operations = [pb.Operation(sequence=1, key=key, get=pb.Get()).SerializeToString() for key in keys]
     ops = list(map(decode_operation, operations))
-    replica.shard.read(Level.ANY, 0, False, ops, None, replica.clock.now + 1, lambda _: None)
+    read_at(replica.shard, Level.ANY, 0, False, ops, None, replica.clock.now + 1, lambda _: None)
 
 
 def held(replica):

@@ -18,6 +18,7 @@ from holdfast_node.placement.node_messages import CopyOrder, CreateOrder, SealOr
 from holdfast_node.placement.state import PlacementState
 from holdfast_raft.state_machine import CorruptImage
 
+from tests.shard_reads import read_at
 from tests.unit.holdfast_node.cores import HALVES, LEFT, PLAN, RIGHT, SOURCE, Cores, copy_of, moved_to
 from tests.unit.holdfast_node.scripted import get, put
 
@@ -376,7 +377,7 @@ def test_a_removed_replica_serves_no_requests() -> None:
     node = cluster.led()
     told: list[object] = []
     shard = node.hosted(SOURCE)
-    shard.read(Level.LINEARIZABLE, 0, False, [get(b"a")], None, node.monotonic() + 5, told.append)
+    read_at(shard, Level.LINEARIZABLE, 0, False, [get(b"a")], None, node.monotonic() + 5, told.append)
 
     node.core.local_replicas.retire(SOURCE)
 

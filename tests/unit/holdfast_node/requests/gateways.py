@@ -8,6 +8,7 @@ from typing import Any
 
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard, ShardMap
+from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.shard_routing import Routing
@@ -48,6 +49,9 @@ class Node:
         return Call(self.context.caller(Credentials()), self.context.now(), timeout_s)
 
     async def ask(self, request: Any, call: Call | None = None) -> Answered:
+        if isinstance(request, pb.GetRequest):
+            asked, _, key = unary.get_of(request.SerializeToString())
+            return await self.gateway.ask(asked, call or self.call(), key)
         return await self.gateway.ask(unary.asked(request), call or self.call())
 
     async def commit(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from holdfast.errors import HoldfastError, Reason
@@ -13,15 +12,17 @@ from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.op import Op
-from holdfast_node.cache.results import OpResult, TxnOutcome, found_value
+from holdfast_node.cache.op import PUT, Op
+from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.requests import answers as module
+from holdfast_node.requests import responses
 from holdfast_node.requests.answers import Answers
+from holdfast_node.requests.batch import Batch, Settled
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Batch, Reply
 from holdfast_node.requests.unsent import Unsent
+from holdfast_node.shard.reads import Read
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get
 
@@ -49,24 +50,21 @@ class Stream:
         self.wakes.set()
 
     def read(self, *keys: bytes) -> None:
-        frame, ops = self.batch, [get(key) for key in keys]
-
-        def told(outcome: Any) -> None:
-            self.answers.add(Reply(frame, self.replica.shard, ops, outcome))
-
-        self.replica.shard.read(Level.ANY, 0, False, ops, None, self.replica.clock.now + 5, told, ready=told)
+        shard, now = self.replica.shard, self.replica.clock.now
+        read = Read(self.batch, shard, list(map(get, keys)), Level.ANY, now + 5, self.answers.add)
+        shard.reads.start(read, 0, False, now)
 
     def wrote(self, op: Op, result: OpResult) -> None:
-        self.answers.add(Reply(self.batch, self.replica.shard, [op], [result], None, 1, 1))
+        self.answers.add(Settled(self.batch, self.replica.shard, [op], [result], None, 1, 1))
 
     def sends(self) -> list[pb.Result] | None:
         """The results of the next response, which is not sent yet. None: there is none."""
         self.answers.release()
-        response, answered, _ = self.answers.take()
-        if not answered:
-            return None
-        self.answers.hold(response.ByteSize())
-        return [result for answers in response.answers for result in answers.results]
+        return [
+            pb.Result.FromString(responses.result(op.sequence, op.kind, result))
+            for _, ops, results, _ in self.answers.take().chunks
+            for op, result in zip(ops, results, strict=True)
+        ] or None
 
 
 def sizes(results: list[pb.Result] | None) -> list[int] | None:
@@ -106,6 +104,17 @@ def test_large_results_are_split_over_responses() -> None:
     found = [sizes(stream.sends()) for _ in range(3)]
 
     assert found == [[LARGE] * 6, [LARGE] * 6, None]
+
+
+def test_the_result_of_a_write_passes_a_long_line_of_large_values() -> None:
+    def scenario() -> None:
+        stream = Stream(holder(), Unsent())
+        stream.read(*[b"large"] * 60)
+        stream.wrote(Op(1, PUT, b"k"), OpResult(revision=9))
+
+        assert [sizes(stream.sends()) for _ in range(3)] == [[LARGE] * 6, [0], [LARGE] * 6]
+
+    in_a_loop(scenario)
 
 
 def test_small_results_never_wait_for_other_readers() -> None:
@@ -225,7 +234,7 @@ def txn(count: int, revision: int = 0) -> tuple[Op, OpResult]:
     steps = [pb.TxnOperation(key=b"k", get=pb.Get())]
     op = pb.Operation(sequence=5, not_after_ms=WALL_MS, txn=pb.Txn(then=steps))
     value = b"x" * limits.MIB
-    outcome = TxnOutcome(True, tuple(found_value(1, value, 0) for _ in range(count)))
+    outcome = TxnOutcome(True, tuple(OpResult(revision=1, value=value) for _ in range(count)))
     return decode_operation(op.SerializeToString()), OpResult(revision=revision, txn=outcome)
 
 

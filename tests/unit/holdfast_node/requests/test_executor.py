@@ -31,7 +31,7 @@ def test_a_read_is_checked_again_after_its_barrier(deleted: str) -> None:
         gate.use(gate.table.changed({USER + deleted: b""}))
         replica.group.confirm()
 
-        found, _ = await read
-        assert found is Reason.UNAUTHENTICATED if deleted == "ann" else isinstance(found, pb.Answers)
+        found = await read
+        assert found[0] is Reason.UNAUTHENTICATED if deleted == "ann" else found.origin.node == 1
 
     counted_time.run(main())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from holdfast._shared.link.group_clocks import GroupClocks
@@ -18,6 +19,8 @@ from holdfast_node import limits
 from holdfast_node.access.gate import Claim
 from holdfast_node.cache import operations
 from holdfast_node.cache.encoding.operations import decode_operation, restamped
+from holdfast_node.namespace_limits import Limits
+from holdfast_node.quotas.tenants.rates import Rates
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.request import RequestBatch
@@ -63,11 +66,11 @@ class Peers:
 
     def serve(self, entry: Shard, replica: Replica1 | None = None) -> Node:
         node = Node(entry, replica)
-        node.gateway.batches.links = self
+        node.gateway.links = self
         return node
 
     def send(self, batch: RequestBatch) -> None:
-        operations = batch.start(0.0)
+        operations = [request.encoded() for request in batch.start(0.0)]
         self.asked.append(batch.address)
         self.frames.append((batch, len(operations)))
         self.sent += [(batch.session, data) for data in operations]
@@ -105,7 +108,7 @@ def ask(
         node.context.is_connected = (connected or {2, 3, 4}).__contains__
         node.context.feature_level = feature_level
         try:
-            return (await node.ask(request, node.call(timeout_s))).answers.node
+            return (await node.ask(request, node.call(timeout_s))).origin.node
         finally:
             peers.ended_at = asyncio.get_running_loop().time()
             assert node.in_flight == (0, 0)
@@ -433,8 +436,10 @@ def test_two_calls_with_one_request_id_in_a_turn_take_effect_once() -> None:
 # ---- limits and endings ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("turns", [1, 5], ids=["before it is sent", "after it is sent"])
-def test_a_cancelled_call_is_no_longer_in_flight(turns: int) -> None:
+@pytest.mark.parametrize(
+    ("turns", "admitted"), [(1, 0), (5, 1)], ids=["before it is admitted", "after it is sent"]
+)
+def test_a_cancelled_call_is_no_longer_in_flight(turns: int, admitted: int) -> None:
     """Its late answer changes nothing."""
 
     async def main() -> None:
@@ -442,7 +447,7 @@ def test_a_cancelled_call_is_no_longer_in_flight(turns: int) -> None:
         task = asyncio.create_task(node.ask(PUT))
         for _ in range(turns):
             await asyncio.sleep(0)
-        assert node.in_flight[0] == 1
+        assert node.in_flight[0] == admitted
         task.cancel()
         await asyncio.wait([task])
         assert node.in_flight == (0, 0)
@@ -468,6 +473,57 @@ def test_calls_beyond_the_limit_are_refused_and_not_counted(monkeypatch: pytest.
     counted_time.run(main())
 
 
+def test_a_large_request_without_capacity_leaves_it_to_the_small_ones_behind_it(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "NODE_IN_FLIGHT_BYTES_MAX", LARGE // 2)
+
+    async def main() -> None:
+        node = Peers({2: [DONE]}).serve(shard(9, 2))
+        large = pb.PutRequest(key=KEY, put={"value": bytes(LARGE)})
+
+        refused, served = await asyncio.gather(outcome_of(node.ask(large)), node.ask(PUT))
+
+        assert (refused[0], served.result.revision, node.in_flight) == (Reason.BUSY, 5, (0, 0))
+
+    counted_time.run(main())
+
+
+def in_debt(seconds: float) -> Node:
+    """A node whose rate limit lets nothing start for this long."""
+    node = Peers({2: [DONE]}).serve(shard(9, 2))
+    node.context.tenants.follow({"default": Limits(operations_per_s=10_000)}, 1)
+    (bucket,), now = node.context.tenants.of("default").rates.buckets, node.context.now()
+    bucket.take(bucket.balance(now) + seconds * bucket.rate, now)
+    return node
+
+
+def test_a_request_whose_time_is_nearly_over_gets_no_other_refused_in_the_queue() -> None:
+    async def main() -> None:
+        node = in_debt(0.1)
+        old = Call(node.call().caller, node.context.now() - 4.92, 5)
+
+        refused, served = await asyncio.gather(outcome_of(node.ask(PUT, old)), node.ask(PUT, node.call(5)))
+
+        assert (refused[0], served.result.revision) == (Reason.BUSY, 5)
+
+    counted_time.run(main())
+
+
+def test_requests_that_are_cancelled_in_the_queue_do_not_count_against_the_rate() -> None:
+    async def main() -> None:
+        node = in_debt(0.1)
+        first, *others = [asyncio.create_task(node.ask(PUT)) for _ in range(30)]
+        await asyncio.sleep(0.01)
+        for task in others:
+            task.cancel()
+
+        with patch.object(Rates, "charge", autospec=True, side_effect=Rates.charge) as charge:
+            await first
+
+        assert [call.args[1] for call in charge.call_args_list] == [1]
+
+    counted_time.run(main())
+
+
 def test_a_node_that_shuts_down_passes_calls_on() -> None:
     """Its own replica takes no more, and a plain gRPC client knows no other node."""
 
@@ -475,7 +531,7 @@ def test_a_node_that_shuts_down_passes_calls_on() -> None:
         node = Peers({2: [DONE]}).serve(ENTRY, Replica1())
         node.context.closing = True
 
-        assert [(await node.ask(request)).answers.node for request in (PUT, GET)] == [2, 2]
+        assert [(await node.ask(request)).origin.node for request in (PUT, GET)] == [2, 2]
 
     counted_time.run(main())
 

@@ -242,9 +242,7 @@ async def first_loss(node: Node) -> tuple[list[bool], bool]:
     batches = [await lost.get() for _ in calls]
     for call in calls:
         call.cancel()
-    return [batch.is_started for batch in batches], node.gateway.batches.links.is_unresponsive(
-        batches[0].address
-    )
+    return [batch.is_started for batch in batches], node.gateway.links.is_unresponsive(batches[0].address)
 
 
 @pytest.mark.parametrize("welcomes", [True, False])
@@ -262,7 +260,7 @@ def test_the_next_link_to_a_node_that_was_given_up_waits_longer() -> None:
 
     async def scenario(node: Node) -> float:
         await first_loss(node)
-        links = node.gateway.batches.links
+        links = node.gateway.links
         links.probe(peer.address)
         return links._links[peer.address, links.session].liveness._patience(liveness.PONG_S)
 

@@ -34,9 +34,9 @@ def choice_of(*, down: Collection[int] = (), silent: Collection[str] = ()) -> Re
     return ReplicaChoice(context_of(down), lambda address: address in silent)
 
 
-def request_of(op: Op, entry: Shard, *, is_forwarded: bool = False, was_tried: bool = False) -> Request:
-    call = SimpleNamespace(is_forwarded=is_forwarded, was_tried=was_tried)
-    request = Request(None, call, None, None)
+def request_of(op: Op, entry: Shard, *, is_forwarded: bool = False) -> Request:
+    call = SimpleNamespace(is_forwarded=is_forwarded)
+    request = Request(None, call, None)
     request.op = op
     request.is_write = op.is_write
     request.entry = entry
@@ -52,21 +52,17 @@ def test_reachable_nodes_rank_first_and_among_equals_the_leader(down, leader, or
 
 
 def test_a_follower_reads_itself_and_sends_writes_to_the_leader():
-    assert choice_of().next_address(request_of(READ, HERE), FOLLOWER) == LOCAL
-    assert choice_of().next_address(request_of(WRITE, HERE), FOLLOWER) == "node:3"
-
-
-def test_a_read_that_the_short_path_could_not_prove_goes_to_the_leader():
-    assert choice_of().next_address(request_of(READ, HERE, was_tried=True), FOLLOWER) == "node:3"
+    assert choice_of().next_address(request_of(READ, HERE), FOLLOWER, {}) == LOCAL
+    assert choice_of().next_address(request_of(WRITE, HERE), FOLLOWER, {}) == "node:3"
 
 
 @pytest.mark.parametrize("choice", [choice_of(down=[3]), choice_of(silent=["node:3"])])
 def test_a_write_stays_here_while_the_leader_seems_dead(choice):
-    assert choice.next_address(request_of(WRITE, HERE), FOLLOWER) == LOCAL
+    assert choice.next_address(request_of(WRITE, HERE), FOLLOWER, {}) == LOCAL
 
 
 def test_a_forwarded_call_is_not_forwarded_again():
-    assert choice_of().next_address(request_of(WRITE, ELSEWHERE, is_forwarded=True), None) == LOCAL
+    assert choice_of().next_address(request_of(WRITE, ELSEWHERE, is_forwarded=True), None, {}) == LOCAL
 
 
 def test_a_round_asks_each_replica_once_and_then_the_next_begins():
@@ -74,7 +70,7 @@ def test_a_round_asks_each_replica_once_and_then_the_next_begins():
     request = request_of(WRITE, ELSEWHERE)
     asked = []
     for _ in range(4):
-        asked.append(choice.next_address(request, None))
+        asked.append(choice.next_address(request, None, {}))
         assert not choice.learn_from_failure(request, asked[-1], not_leader())
 
     assert asked == ["node:3", "node:4", "node:2", "node:3"]
@@ -93,9 +89,9 @@ def test_the_leader_that_a_refusal_names_is_next_unless_it_has_been_asked():
     request = request_of(WRITE, ELSEWHERE)
 
     assert choice.learn_from_failure(request, "node:3", not_leader(4))
-    assert choice.next_address(request, None) == "node:4"
+    assert choice.next_address(request, None, {}) == "node:4"
     assert not choice.learn_from_failure(request, "node:4", not_leader(3))
-    assert choice.next_address(request, None) == "node:2"
+    assert choice.next_address(request, None, {}) == "node:2"
 
 
 def test_only_a_newer_shard_that_has_the_key_starts_a_new_round():

@@ -20,7 +20,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.access import changes
-from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.encoding.operations import decode_each, decode_operation
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.results import OpResult, Page, TxnOutcome
 from holdfast_node.placement import namespaces
@@ -115,6 +115,7 @@ from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError
 from holdfast.v1 import backup_pb2, placement_pb2
 from holdfast_node.requests import messages
+from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.rpc import convert
 
 def field(number, data):
@@ -127,7 +128,7 @@ def peak_mib():
     return int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) >> 10
 
 def decoded(frame):
-    return [convert.operation_of(each) for each in convert.frame_of(frame).operations]
+    return decode_each(convert.frame_of(frame).operations)
 
 def parsed(kind):
     return lambda data: convert.parsed(kind, data)
@@ -175,9 +176,7 @@ def test_a_flood_is_answered_under_its_sequence_and_its_neighbours_are_served() 
     assert len(data) > limits.UNCOUNTED_FIELDS_BYTES
     mixed = data + b"\x1a" + wire.varint(len(flood)) + flood
 
-    alone, (*others, refused) = (
-        list(map(convert.operation_of, convert.frame_of(each).operations)) for each in (data, mixed)
-    )
+    alone, (*others, refused) = (decode_each(convert.frame_of(each).operations) for each in (data, mixed))
 
     assert alone == others == [decode_operation(valid.SerializeToString())] * 400
     assert "an operation may have up to" in refused.message

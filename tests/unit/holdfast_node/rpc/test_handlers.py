@@ -22,6 +22,7 @@ from holdfast_node.requests.request import Answered
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
+from holdfast_node.shard.origin import Origin
 
 KEY = pb.Key(key=b"k")
 PUT = pb.PutRequest(key=KEY).SerializeToString()
@@ -58,15 +59,15 @@ def serve(
 ) -> Any:
     """The response or status of a call of Cache, on a node whose gateway fails with this error."""
 
-    def submit(_asked: Any, _call: Call, done: Any) -> None:
+    def submit(_asked: Any, _call: Call, done: Any, _key: bytes = b"") -> None:
         if problem is not None and not isinstance(problem, HoldfastError):
             raise problem
-        asyncio.get_running_loop().call_soon(done, problem or Answered(pb.Answers(), pb.Result(revision=1)))
+        asyncio.get_running_loop().call_soon(done, problem or Answered(Origin(1), pb.Result(revision=1)))
 
     async def main() -> Any:
         context = formed_context(traffic)
         service = CacheService(context, SimpleNamespace(submit=submit), None)
-        methods = [method._replace(shortcut=None) for method in service.methods()]
+        methods = service.methods()
         handlers, call = Handlers(context, CONFIG, methods), AwaitedCall(context)
         call.is_repeated = is_repeated
         handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)

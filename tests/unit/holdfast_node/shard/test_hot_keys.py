@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from holdfast_node.cache.op import GET_MANY, Columns, Op
 from holdfast_node.shard.hot_keys import COUNTERS, HotKeys
 
 
@@ -11,7 +10,7 @@ def test_a_key_is_hot_within_a_second_and_cools_down():
     found = HotKeys()
     for step in range(2000):
         keys = [*(b"%d/%d" % (step, n) for n in range(15)), b"hot"]
-        found.count([Op(1, GET_MANY, b"", many=Columns(keys))], 16, 7 + step / 2000)
+        found.count(keys, 7 + step / 2000)
         assert len(found._counts) <= COUNTERS
     assert found.hot == {b"hot"}
     assert 1200 < found.rates(8)[b"hot"] < 2800

@@ -10,7 +10,6 @@ import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 from holdfast_node import limits
-from holdfast_node.cache import sessions
 from holdfast_node.cache.encoding.commands import encode_level
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.requests.request import BATCH_OPERATIONS_MAX
@@ -288,7 +287,7 @@ def test_the_leader_reports_a_full_table_and_what_it_refuses(monkeypatch) -> Non
     fill_with_request_ids(replica)
     assert "no room for more idempotency keys" in problems(replica)["session-table-full"][0]
 
-    monkeypatch.setattr(sessions, "REPEAT_TABLE_BYTES_MAX", TABLE_BYTES)
+    monkeypatch.setattr(limits, "REPEAT_TABLE_BYTES_MAX", TABLE_BYTES)
     assert "no room to remember writes" in problems(replica)["session-table-full"][0]
 
     replica.group.depose()

@@ -12,6 +12,7 @@ from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_raft.errors import Busy
 
+from tests.shard_reads import read_at
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
 
 
@@ -246,8 +247,15 @@ def turns_requested(replica: Replica1) -> int:
 
 
 def read(replica: Replica1, *keys: bytes) -> None:
-    replica.shard.read(
-        Level.ANY, 0, False, [get(key) for key in keys], None, replica.clock.now + 5, lambda _: None
+    read_at(
+        replica.shard,
+        Level.ANY,
+        0,
+        False,
+        [get(key) for key in keys],
+        None,
+        replica.clock.now + 5,
+        lambda _: None,
     )
 
 

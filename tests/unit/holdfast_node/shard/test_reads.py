@@ -12,9 +12,9 @@ from holdfast.types import Level, Outcome
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.policy import Policy
-from holdfast_node.shard.reads import ReadAnswer
 from holdfast_raft.errors import DeadlinePassed, NotLeader
 
+from tests.shard_reads import ReadAnswer, read_at
 from tests.unit.holdfast_node.scripted import ENTRY, Replica1, get, put, scan
 
 
@@ -30,8 +30,16 @@ def read(
 ) -> list[Any]:
     """Starts a read. The returned list receives what `done` is called with."""
     told: list[Any] = []
-    replica.shard.read(
-        level, bound_ms, or_linearizable, list(ops), token, replica.clock.now + timeout, told.append, after
+    read_at(
+        replica.shard,
+        level,
+        bound_ms,
+        or_linearizable,
+        list(ops),
+        token,
+        replica.clock.now + timeout,
+        told.append,
+        after,
     )
     return told
 
@@ -435,7 +443,7 @@ def test_a_callback_that_fails_harms_no_other_read(caplog: pytest.LogCaptureFixt
     def broken(_: object) -> None:
         raise RuntimeError("a caller's defect")
 
-    replica.shard.read(Level.LINEARIZABLE, 0, False, [get(b"a")], None, replica.clock.now + 5, broken)
+    read_at(replica.shard, Level.LINEARIZABLE, 0, False, [get(b"a")], None, replica.clock.now + 5, broken)
     told = read(replica, Level.LINEARIZABLE, get(b"a"))
     replica.turn()
 

@@ -9,8 +9,9 @@ from holdfast.types import Level
 from holdfast_node.cache.encoding.commands import encode_seal
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.seal import Seal, Target
-from holdfast_node.shard.reads import MISSED_BOUND_S, Read, ReadAnswer
+from holdfast_node.shard.reads import MISSED_BOUND_S, Read
 
+from tests.shard_reads import ReadAnswer, take
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, scan
 from tests.unit.holdfast_node.shard.test_reads import answer_of, error_of, follower
 from tests.unit.holdfast_node.shard.test_reads import read as read_now
@@ -19,12 +20,10 @@ from tests.unit.holdfast_node.shard.test_reads import read as read_now
 def ready(replica: Replica1, *ops: Op, level: Level = Level.ANY, **fields: Any) -> Read:
     """A read whose values can be taken."""
     told: list[Any] = []
-    replica.shard.read(
-        level, fields.get("bound_ms", 0), False, list(ops), None, replica.clock.now + 4, told.append,
-        ready=told.append,
-    )  # fmt: skip
+    read = Read(None, replica.shard, list(ops), level, replica.clock.now + 4, told.append)
+    replica.shard.reads.start(read, fields.get("bound_ms", 0), False, replica.clock.now)
     [found] = told
-    assert isinstance(found, Read)
+    assert found.outcome is None
     return found
 
 
@@ -40,9 +39,9 @@ def test_each_piece_shows_the_state_when_it_is_taken() -> None:
         replica.put(key, b"old")
     read = ready(replica, get(b"a"), get(b"b"), get(b"c"))
 
-    first = read.take(4)
+    first = take(read, 4)
     replica.put(b"c", b"new")
-    rest = read.take(100)
+    rest = take(read, 100)
 
     assert (values(first), values(rest)) == ([b"old", b"old"], [b"new"])
     assert (first.applied_index, rest.applied_index) == (3, 4)  # type: ignore[union-attr]
@@ -55,8 +54,8 @@ def test_a_piece_within_a_bound_may_be_empty() -> None:
     replica.put(b"b", b"x" * 11)
     read = ready(replica, get(b"a"), get(b"b"))
 
-    assert [values(read.take(10, within=True)) for _ in range(2)] == [[b"1"], []]
-    assert values(read.take(10)) == [b"x" * 11]
+    assert [values(take(read, 10, within=True)) for _ in range(2)] == [[b"1"], []]
+    assert values(take(read, 10)) == [b"x" * 11]
 
 
 def test_scans_count_by_their_values() -> None:
@@ -65,7 +64,7 @@ def test_scans_count_by_their_values() -> None:
     replica.put(b"a", b"x" * 11)
     read = ready(replica, scan(), scan())
 
-    taken = read.take(10)
+    taken = take(read, 10)
 
     assert isinstance(taken, ReadAnswer)
     assert len(taken.results) == 1
@@ -79,7 +78,7 @@ def test_a_piece_after_a_seal_a_close_or_the_deadline_is_refused() -> None:
     closed.shard.close()
     late.clock.now += 5
 
-    reasons = [error_of([read.take(100)]).reason for read in reads]
+    reasons = [error_of([take(read, 100)]).reason for read in reads]
 
     assert reasons == [Reason.WRONG_SHARD, Reason.STOPPED, Reason.DEADLINE]
 
@@ -91,7 +90,7 @@ def test_a_bounded_read_is_checked_again_when_its_values_are_taken_late() -> Non
     replica.clock.now += 1
     replica.group.known_age_ms = 1005
 
-    assert error_of([read.take(100)]).reason is Reason.LAGGING
+    assert error_of([take(read, 100)]).reason is Reason.LAGGING
 
 
 def test_a_busy_leader_proves_a_bound_by_a_round_after_an_answer_has_missed_it() -> None:
@@ -101,7 +100,7 @@ def test_a_busy_leader_proves_a_bound_by_a_round_after_an_answer_has_missed_it()
     late = ready(replica, get(b"a"), level=Level.BOUNDED, bound_ms=50)
     replica.clock.now += 0.02
     replica.group.known_age_ms = 60
-    assert error_of([late.take(100)]).reason is Reason.LAGGING
+    assert error_of([take(late, 100)]).reason is Reason.LAGGING
     replica.group.known_age_ms = 40
 
     def level_of(bound_ms: int) -> Level:

@@ -12,9 +12,10 @@ from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBatch
 from holdfast_raft.consensus.proposals import Applied
-from holdfast_raft.errors import Busy
+from holdfast_raft.errors import Busy, Stopped
 from holdfast_raft.state_machine import CorruptImage, UnknownEntry
 
+from tests.shard_reads import read_at
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
 
 
@@ -158,10 +159,13 @@ def test_closing_answers_all_clients() -> None:
     batches: list[WatchBatch] = []
     replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
     told = replica.write(put(b"a"))
-    replica.shard.read(Level.LINEARIZABLE, 0, False, [get(b"a")], None, replica.clock.now + 5, reads.append)
+    read_at(
+        replica.shard, Level.LINEARIZABLE, 0, False, [get(b"a")], None, replica.clock.now + 5, reads.append
+    )
     replica.group.is_leader, replica.group.stopped = False, "the disk failed"
 
     replica.shard.close()
+    replica.group.end_rounds(Stopped("the disk failed"))  # as `Group.stop` does next
 
     assert told[0][0].reason is Reason.STOPPED
     assert isinstance(reads[0], HoldfastError)
@@ -176,8 +180,15 @@ def test_figures_are_consistent() -> None:
     """They are taken at one moment, for status and metrics."""
     replica = Replica1()
     replica.put(b"a")
-    replica.shard.read(
-        Level.ANY, 0, False, [get(b"a"), get(b"b")], None, replica.clock.now + 5, lambda _: None
+    read_at(
+        replica.shard,
+        Level.ANY,
+        0,
+        False,
+        [get(b"a"), get(b"b")],
+        None,
+        replica.clock.now + 5,
+        lambda _: None,
     )
     replica.write(put(b"b"))
 
@@ -372,7 +383,7 @@ def test_load_is_counted_for_reads_and_writes() -> None:
     """Placement needs the number of operations and their keys."""
     replica = Replica1()
     replica.write(put(b"a", sequence=1), put(b"b", sequence=2))
-    replica.shard.read(Level.ANY, 0, False, [get(b"c")], None, replica.clock.now + 5, lambda _: None)
+    read_at(replica.shard, Level.ANY, 0, False, [get(b"c")], None, replica.clock.now + 5, lambda _: None)
 
     assert replica.shard.operations == 3
     assert list(replica.shard.sampled) == [b"a", b"c"]
@@ -386,7 +397,7 @@ def test_strict_ttl_can_be_changed() -> None:
     answers: list[object] = []
 
     def any_read() -> object:
-        replica.shard.read(Level.ANY, 0, False, [get(b"a")], None, replica.clock.now + 5, answers.append)
+        read_at(replica.shard, Level.ANY, 0, False, [get(b"a")], None, replica.clock.now + 5, answers.append)
         return answers[-1].results[0].value  # type: ignore[attr-defined]
 
     assert any_read() == b"v"

@@ -17,8 +17,8 @@ from holdfast_node.tracing.slow import SlowOperations
 from tests import counted_time
 from tests.one_node import config_of
 from tests.unit.holdfast_node.requests.gateways import outcome_of
+from tests.unit.holdfast_node.requests.test_arrivals import together
 from tests.unit.holdfast_node.requests.test_gateway import DONE, GET, PUT, Peers, shard
-from tests.unit.holdfast_node.rpc.cache.test_call_writes import together
 
 
 def listed(peers, act):
@@ -35,10 +35,10 @@ def listed(peers, act):
 
 
 def store_of(node, call):
-    return ClusterStore(Shared(node.context, node.gateway, None, {}, None, set()), "default", call, Home(0))
+    return ClusterStore(Shared(node.context, node.gateway, {}, None, set()), "default", call, Home(0))
 
 
-def test_a_write_counts_its_failed_attempt_on_the_short_path_as_a_retry(tmp_path):
+def test_a_write_counts_its_failed_attempt_as_a_retry(tmp_path):
     """Each attempt alone is not slow."""
 
     async def act(node):
@@ -53,7 +53,7 @@ def test_a_write_counts_its_failed_attempt_on_the_short_path_as_a_retry(tmp_path
     assert listed(peers, act) == [("put", "", "retry")] * 3
 
 
-def test_a_slow_success_on_the_short_path_is_listed(tmp_path):
+def test_a_slow_success_is_listed(tmp_path):
     async def act(node):
         methods = CacheService(node.context, node.gateway, node.channels).methods()
         await together(Handlers(node.context, config_of(tmp_path), methods), "Put", [PUT.SerializeToString()])

@@ -25,7 +25,7 @@ from holdfast_node.quotas.tenants.queue import (
 )
 from holdfast_node.quotas.tenants.rates import UPKEEP_PER_S_MIN, UPKEEP_PER_S_WITHOUT_LIMIT, Upkeep
 from holdfast_node.quotas.tenants.tenants import ACTIVE_S, Tenants
-from holdfast_node.requests.gateway import REFUSAL_S
+from holdfast_node.requests.arrivals import REFUSAL_S
 
 from tests import counted_time
 

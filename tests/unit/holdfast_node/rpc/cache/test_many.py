@@ -63,7 +63,7 @@ class Others:
         return [data for _, operations in self.frames for data in operations]
 
     def send(self, batch: RequestBatch) -> None:
-        self.frames.append((batch, batch.start(0.0)))
+        self.frames.append((batch, [request.encoded() for request in batch.start(0.0)]))
         requests = list(batch.requests.values())
         asyncio.get_running_loop().call_later(0.001, self._answer, batch, requests)
 
@@ -88,7 +88,7 @@ class Others:
 
         async def main() -> Any:
             node = self.node = Node(ENTRY)
-            node.gateway.batches.links = self
+            node.gateway.links = self
             methods = CacheService(node.context, node.gateway, node.channels).methods()
             method = next(method for method in methods if method.path.endswith(name))
             call, answered = node.call(1.0), asyncio.get_running_loop().create_future()

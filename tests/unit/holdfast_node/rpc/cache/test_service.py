@@ -20,7 +20,6 @@ from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node import limits
-from holdfast_node.cache import sessions
 from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Call, StatusError
 
@@ -297,7 +296,7 @@ def test_a_caller_that_reports_its_answers_never_fills_the_table_of_repeats(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that does not is refused BUSY."""
-    monkeypatch.setattr(sessions, "REPEAT_TABLE_BYTES_MAX", 20 * limits.REPEAT_RECORD_BYTES)
+    monkeypatch.setattr(limits, "REPEAT_TABLE_BYTES_MAX", 20 * limits.REPEAT_RECORD_BYTES)
 
     async def scenario(stub: Any) -> None:
         until = (await stub.Get(pb.GetRequest(key=KEY))).header.stamp_ms + 60_000

@@ -101,7 +101,7 @@ def test_text_makes_the_same_operation_as_bytes(text: Any, plain: Any) -> None:
             "txn_text.then[0].value_text",
         ),
         (pb.PutRequest(key=KEY, put=pb.Put(value=LARGE)), "put.value"),
-        (pb.GetRequest(key=pb.Key(key=LARGE)), "key"),
+        (pb.TouchRequest(key=pb.Key(key=LARGE)), "key"),
         (pb.TxnRequest(txn=pb.Txn(then=[pb.TxnOperation(key=b"k", put=pb.Put(value=LARGE))])), "txn"),
         (pb.TouchRequest(key=KEY, request_id=pb.RequestId(session=b"short")), "request_id.session"),
         (pb.TouchRequest(key=KEY, request_id=pb.RequestId(session=bytes(16))), "request_id.sequence"),
@@ -114,9 +114,14 @@ def test_text_makes_the_same_operation_as_bytes(text: Any, plain: Any) -> None:
 def test_missing_and_duplicate_fields_are_named(request_message: Any, field: str) -> None:
     """The error uses the name of the field in the request."""
     with pytest.raises(HoldfastError) as caught:
-        requests.asked(request_message)
+        asked_of(request_message)
 
     assert caught.value.field == field
+
+
+def asked_of(request: Any) -> Any:
+    is_get = isinstance(request, pb.GetRequest)
+    return requests.get_of(request.SerializeToString())[0] if is_get else requests.asked(request)
 
 
 def test_a_range_delete_takes_the_namespace_of_its_key() -> None:
@@ -138,9 +143,9 @@ def test_a_session_read_needs_a_token() -> None:
     token = types.Token(cluster_id="c", entries=[types.TokenEntry(group=2, index=3)])
     request = pb.GetRequest(key=KEY, get=pb.Get(level=types.LEVEL_SESSION))
 
-    assert requests.asked(request).operation.get.level == types.LEVEL_LINEARIZABLE
+    assert asked_of(request).operation.get.level == types.LEVEL_LINEARIZABLE
     request.token.CopyFrom(token)
-    assert requests.asked(request).operation.get.level == types.LEVEL_SESSION
+    assert asked_of(request).operation.get.level == types.LEVEL_SESSION
 
 
 @pytest.mark.parametrize(

@@ -1,24 +1,25 @@
-"""The short paths of a state (short_puts.py, runs.py, column_puts.py) give the same as its general path."""
+"""Generated logs give the results, events and digests that they gave in release 0.5.0.
+
+released_results.json has the `fingerprint` of each seed, computed with the source of that release.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import json
 import random
 import subprocess
 import sys
 from functools import partial
 from pathlib import Path
-from unittest import mock
 
 import pytest
 from holdfast._shared.cached_values import LOADING
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
-from holdfast_node.cache.content import Content
-from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run, encode_batch, encode_expire, encode_level
 from holdfast_node.cache.policy import Consumer, Eviction, Policy
-from holdfast_node.cache.results import Successes
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
@@ -29,6 +30,7 @@ from tests.planted.put_bugs import PUT_BUGS
 SESSIONS = (b"a" * 16, b"b" * 16, IDEMPOTENT + b"user-one", b"")
 DATABASE = Consumer(1, "db", stores=True, copies=False)
 SEEDS, ENTRIES = 24, 200
+RELEASED = Path(__file__).with_name("released_results.json")
 
 
 class Entries:
@@ -126,62 +128,46 @@ class Entries:
         return pb.Operation(sequence=many.sequences[0], put_many=many)
 
 
-def apply_generally(state, entry):
-    begin_entry = Content.begin_entry
-
-    def without_short_paths(space, stamp_ms):
-        begin_entry(space, stamp_ms)
-        space.allows_fast_paths = False
-
-    with (
-        mock.patch.object(Content, "begin_entry", without_short_paths),
-        mock.patch.object(commands, "decode_puts", return_value=None),
-    ):
-        return state.apply(entry)
-
-
-def comparable(results):
-    """The revisions of a PutMany may be a range or a list."""
-    return [
-        [
-            each._replace(many=(list(each.many.revisions), each.many.errors)) if each.many else each
-            for each in run
-        ]
-        for run in results
-    ]
+def comparable(result):
+    rows = result.many and (list(result.many.revisions), list(map(comparable, result.many.errors)))
+    return (
+        int(result.error),
+        result.revision,
+        result.value,
+        result.deleted,
+        result.field,
+        result.message,
+        rows,
+    )
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
-def test_both_paths_give_the_same_results_events_and_digest(seed, monkeypatch):
-    """An image that was taken before an entry keeps its digest too."""
+def fingerprint(seed, monkeypatch):
+    """Also checks that an image keeps its digest while the next entry is applied."""
     monkeypatch.setattr("holdfast_node.cache.keyspace.buckets.BUCKET_KEYS_MAX", 4)
     if seed % 4 == 0:
         monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 30 * limits.REPEAT_RECORD_BYTES)
-    log = Entries(seed)
-    short, general = State(log.policy), State(log.policy)
-    for state in (short, general):
-        state.keep_events = True
-        state.apply(encode_level(STAMP, IDEMPOTENCY_LEVEL))
-    short_runs = short_entries = 0
+    log, seen = Entries(seed), hashlib.sha256()
+    state = State(log.policy)
+    state.keep_events = True
+    state.apply(encode_level(STAMP, IDEMPOTENCY_LEVEL))
     for _ in range(ENTRIES):
-        entry = log.next(short.revision)
-        image = short.freeze() if log.rng.random() < 0.15 else None
-        digest_before = None if image is None else general.digest()
+        entry = log.next(state.revision)
+        digest_before = state.digest() if log.rng.random() < 0.15 else None
+        image = digest_before and state.freeze()
 
-        results = short.apply(entry)
+        results = [list(map(comparable, run)) for run in state.apply(entry)]
 
-        assert comparable(results) == comparable(apply_generally(general, entry))
-        assert short.take_events() == general.take_events()
-        assert short.stats() == general.stats()
-        assert short.next_deadline() == general.next_deadline()
+        events = list(map(tuple, state.take_events()))
+        seen.update(repr((results, events, state.stats(), state.next_deadline())).encode())
         if image is not None:
             assert list(image.digest_steps())[-1] == digest_before
             image.release()
-        short_entries += commands.decode_puts(entry) is not None
-        short_runs += sum(isinstance(run, Successes) for run in results)
-    assert short.digest() == general.digest()
-    assert short_runs > 0
-    assert short_entries > 0
+    return [seen.hexdigest()[:16], state.digest()[:16]]
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_results_events_and_digest_are_those_of_the_release(seed, monkeypatch):
+    assert fingerprint(seed, monkeypatch) == json.loads(RELEASED.read_text())[seed]
 
 
 def test_many_new_keys_leave_no_bucket_too_large():
@@ -206,7 +192,7 @@ def test_many_new_keys_leave_no_bucket_too_large():
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", [bug.name for bug in PUT_BUGS])
 def test_the_comparison_finds_a_planted_bug(bug):
-    test = f"{__file__}::{test_both_paths_give_the_same_results_events_and_digest.__name__}"
+    test = f"{__file__}::{test_results_events_and_digest_are_those_of_the_release.__name__}"
     command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", test]
 
     ended = subprocess.run(

@@ -1,4 +1,4 @@
-"""The short path of gets, at exact moments: the group is scripted, and time is simulated."""
+"""Gets by each method, at exact moments: the group is scripted, and time is simulated."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from holdfast_node.cache.policy import Mirror, Policy, Role
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.quotas.tenants.queue import Queue
+from holdfast_node.requests import responses
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.caller import Credentials
-from holdfast_node.rpc.cache import short_answers
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
-from holdfast_node.shard.gets import Gets
+from holdfast_node.shard.reads import Reads
 from holdfast_node.tracing.slow import SlowOperations
 
 from tests import counted_time
@@ -325,15 +325,14 @@ async def test_only_large_values_wait_for_memory(node, method):
 
 @with_node
 async def test_a_response_is_bounded_also_if_no_key_is_found(node):
-    """Each of these gets has `Answers` of its own, because its key is long."""
     unsent = node.context.unsent
     unsent.hold("another reader", unsent.bytes_max, node.context.now())
     gets = [pb.Operation(sequence=n + 1, key=b"x" * 128, get={"level": Level.ANY}) for n in range(2000)]
 
-    responses = await node.stream(pb.StreamRequest(operations=gets))
+    sent = await node.stream(pb.StreamRequest(operations=gets))
 
-    assert sum(len(answers.results) for each in responses for answers in each.answers) == len(gets)
-    assert max(each.ByteSize() for each in responses) < limits.RESPONSE_FREE_BYTES + limits.KIB
+    assert sum(len(answers.results) for each in sent for answers in each.answers) == len(gets)
+    assert max(each.ByteSize() for each in sent) < limits.RESPONSE_FREE_BYTES + limits.KIB
     unsent.release("another reader")
 
 
@@ -374,8 +373,14 @@ async def test_a_get_outlasts_the_patience_of_its_neighbour_in_a_queue(node, mon
     assert (hurried.error, patient) == (Reason.BUSY, Got(b"v", Level.ANY))
 
 
-@pytest.mark.parametrize("method", ["Get", "GetMany"])
-@pytest.mark.parametrize(("owner", "name"), [(Gets, "take"), (short_answers, "header_of")])
+@pytest.mark.parametrize(
+    ("method", "owner", "name"),
+    [
+        *[(method, Reads, "take") for method in ("Get", "GetMany", "Stream")],
+        ("Get", responses, "header_field"),
+        ("GetMany", responses, "result"),
+    ],
+)
 @with_node
 async def test_a_defect_ends_its_calls_and_costs_no_other_its_answer(node, monkeypatch, method, owner, name):
     sound = getattr(owner, name)
@@ -396,7 +401,7 @@ async def test_a_forged_node_does_not_stop_the_queue_when_permissions_are_switch
     caller = node.context.caller(Credentials(node_secret="forged"))
     node.context.gate.use(access_table())
 
-    assert caller.readable("default") == ()
+    assert caller.usable("default").read == ()
 
 
 @by_each_method
@@ -405,6 +410,7 @@ async def test_a_slow_get_is_listed_with_the_wait_for_its_round(node, method):
     node.context.slow = SlowOperations(100)
     waiting = await node.started(method)
     await asyncio.sleep(0.15)
+    node.replica.clock.now += 0.15
 
     assert await node.outcome_of(waiting) == Got(b"v")
     (timed,) = node.context.slow.latest()
@@ -418,7 +424,7 @@ def test_these_tests_find_a_planted_bug(bug):
     command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", f"{__file__}::{FOUND_BY[bug]}"]
 
     ended = subprocess.run(
-        command, cwd=Path(__file__).parents[4], check=False, capture_output=True, text=True
+        command, cwd=Path(__file__).parents[5], check=False, capture_output=True, text=True
     )
 
     assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr

@@ -1,4 +1,4 @@
-"""The short paths of writes and of forwarded gets, against scripted nodes. Time is simulated."""
+"""Calls that arrive together, against scripted nodes. Time is simulated."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
-from holdfast.types import Level, Outcome
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.devices.reads import DeviceReads, asking_at
 from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
+from holdfast_node.requests.request import for_gets
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
 
@@ -197,7 +197,6 @@ def cause_of(outcome: Any) -> tuple[Reason, Outcome] | None:
 
 @pytest.mark.parametrize("calls", [1, 3])
 def test_rows_have_no_more_patience_than_single_gets(tmp_path: Path, calls: int) -> None:
-    """If the columns used it up first, each row would begin again and reach its deadline."""
     found = failures(Peers({2: [LOST]}), tmp_path, "Get", [3.0] * calls)
 
     assert found == [(Reason.NO_QUORUM, Outcome.REFUSED)] * calls
@@ -217,27 +216,12 @@ def test_rows_without_time_keep_the_answer_of_their_shard(
     assert len(peers.frames) == 1
 
 
-def test_a_row_outlasts_the_deadline_of_its_neighbour(tmp_path: Path) -> None:
-    """The columns end with the earliest one."""
-    peers = Peers({2: [None, DONE]})
-
-    assert failures(peers, tmp_path, "Get", [0.7, 1.0, 1.0]) == [
-        (Reason.DEADLINE, Outcome.REFUSED),
-        None,
-        None,
-    ]
-    assert [operations for _, operations in peers.frames] == [1, 2]
-
-
-def test_a_write_outlasts_the_deadline_of_its_neighbour(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("method", "outcome"), [("Get", Outcome.REFUSED), ("Put", Outcome.UNKNOWN)])
+def test_a_call_outlasts_the_deadline_of_its_neighbour(tmp_path: Path, method: str, outcome: Outcome) -> None:
     """It is not sent again: the answer to its frame still counts."""
     peers = Peers({2: [DONE]}, after_s=0.8)
 
-    assert failures(peers, tmp_path, "Put", [0.7, 1.0, 1.0]) == [
-        (Reason.DEADLINE, Outcome.UNKNOWN),
-        None,
-        None,
-    ]
+    assert failures(peers, tmp_path, method, [0.7, 1.0, 1.0]) == [(Reason.DEADLINE, outcome), None, None]
     assert [operations for _, operations in peers.frames] == [3]
 
 
@@ -247,12 +231,12 @@ def test_reads_of_documents_without_time_fail_with_the_answer_of_their_shard() -
 
     async def main() -> list[Any]:
         node = peers.serve(shard(9, 2))
-        context, reads = node.context, DeviceReads(node.context, node.gateway)
+        context = node.context
         context.feature_level = 3
         calls = [Call(context.caller(Credentials()), context.now(), 1.0) for _ in range(3)]
         async with asyncio.timeout(5):
             return await asyncio.gather(
-                *(reads.read(asking_at("default", Level.LINEARIZABLE), b"k", c) for c in calls),
+                *(node.gateway.ask(for_gets("default", pb.Get()), c, b"k") for c in calls),
                 return_exceptions=True,
             )
 

@@ -1,0 +1,202 @@
+"""Admits the gateway's requests. Those that arrive alike in one pass of the event loop share that work.
+
+Invariants:
+- Only requests of callers with the same permissions share a cohort, and so a batch.
+- A request that is denied takes no capacity, and does not count against a rate limit.
+- A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
+  this node, wherever it is carried out. The later steps of an admitted call are charged without waiting.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from holdfast.errors import HoldfastError
+
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.estimates import answers_values
+from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
+from holdfast_node.quotas.tenants.queue import Piece, Queue
+from holdfast_node.quotas.tenants.rates import Upkeep
+from holdfast_node.quotas.tenants.tenants import Tenant
+from holdfast_node.requests import admission
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.queued import QueuedBatch, upkeep_of
+from holdfast_node.requests.request import Cohort, Request
+from holdfast_node.requests.stages import COLLECT
+from holdfast_node.shard.deadlines import Deadlines
+
+REFUSAL_S: Final = 100e-6
+"""About what a refused call costs the node, from its first byte to its status."""
+TIMER_S: Final = 0.005
+"""Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
+
+
+class Arrivals:
+    """Takes requests from their arrival to their first attempt, and counts them until they end."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        start: Callable[[list[Request]], None],
+        refuse: Callable[[Request, HoldfastError], None],
+        expire: Callable[[Request], None],
+    ) -> None:
+        """start: makes the first attempt of requests of one cohort. refuse, expire: end a request."""
+        self._context = context
+        self._start = start
+        self._refuse = refuse
+        self._expire = expire
+        self._cohorts: dict[tuple[object, ...], Cohort] = {}
+        self._deadlines: Deadlines[Cohort] = Deadlines(context.now, context.call_at)
+
+    def add(self, request: Request) -> None:
+        """Starts or refuses a decoded request after this has returned. Raises HoldfastError."""
+        asked, call, op = request.asked, request.call, request.op
+        # Hurried requests stay apart, because the deadline of a batch decides how long it may wait.
+        hurry = int(1000 * (call.deadline - self._context.now())).bit_length()
+        # So do writes that return values, because a lack of memory for one refuses the later ones. And so do
+        # the rows of a PutMany: the shard may slow them down, but not a single write with them.
+        kind = None
+        if op.kind != GET:
+            kind = request.is_write, answers_values(op), asked.is_row, op.feature and op.consumer
+        alike = (
+            asked.namespace, asked.session, asked.token, kind, hurry, call.caller.batch_key, call.is_admitted,
+            call.is_forwarded,
+        )  # fmt: skip
+        if (cohort := self._cohorts.get(alike)) is None:
+            cohort = self._cohorts[alike] = Cohort(alike, self._expire_overdue)
+            self._context.stages.soon(COLLECT, partial(self._admit, cohort))
+        cohort.requests[request] = None
+        request.cohort = cohort
+
+    def release(self, request: Request) -> None:
+        """Stops counting a request that has ended."""
+        cohort = request.cohort
+        del cohort.requests[request]
+        if (tenant := cohort.tenant) is None:
+            return
+        if not cohort.requests:
+            self._deadlines.discard(cohort)
+        self._context.hold(tenant, -1, -request.size_bytes)
+        if (piece := request.piece) is not None:
+            piece.unanswered -= 1
+            if not piece.unanswered:
+                tenant.queue.end(piece)
+
+    def permitted(self, requests: list[Request]) -> list[Request]:
+        """Refuses the forbidden requests of a cohort. Returns the others."""
+        context = self._context
+        if context.gate.is_active and requests:
+            namespace = requests[0].asked.namespace
+            rights = requests[0].call.caller.usable(namespace)
+            ops = [request.op for request in requests]
+            if not (any(rights) and rights.permit_all(ops, context.key_offset(namespace))):
+                for request in requests:
+                    if denial := context.denial(request.call.caller, namespace, request.op):
+                        self._refuse(request, denial)
+                return [request for request in requests if not request.is_over]
+        return requests
+
+    def _admit(self, cohort: Cohort) -> None:
+        context = self._context
+        del self._cohorts[cohort.key]
+        if not (requests := self.permitted(list(cohort.requests))):
+            return
+        first, call, tenants = requests[0], requests[0].call, context.tenants
+        tenant = tenants.consumers if first.op.kind in QUEUE_KINDS else tenants.of(first.asked.namespace)
+        size_bytes = sum([request.size_bytes for request in requests])
+        if self._reserve(tenant, call, len(requests), size_bytes) is not None:
+            requests = self._reserve_each(tenant, requests)
+        if not requests:
+            return
+        cohort.tenant = tenant
+        self._set_timer(cohort)
+        if tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
+            self._enqueue(tenant.queue, requests)
+        else:
+            self._start(requests)
+
+    def _reserve(self, tenant: Tenant, call: Call, operations: int, size_bytes: int) -> HoldfastError | None:
+        """Counts operations as unanswered, or returns why the node has no capacity for them."""
+        timeout_ms = int(1000 * (call.deadline - call.began))
+        if not call.is_admitted and (
+            refusal := admission.refusal(self._context, tenant, size_bytes, operations, timeout_ms)
+        ):
+            return refusal
+        self._context.hold(tenant, operations, size_bytes)
+        return None
+
+    def _reserve_each(self, tenant: Tenant, requests: list[Request]) -> list[Request]:
+        """Returns the requests that fit, and refuses the others."""
+        fitting = []
+        for request in requests:
+            if refusal := self._reserve(tenant, request.call, 1, request.size_bytes):
+                self._refuse(request, refusal)
+            else:
+                fitting.append(request)
+        for request in fitting:
+            if request.is_over:  # a refusal has made its owner cancel it
+                self._context.hold(tenant, -1, -request.size_bytes)
+        return [request for request in fitting if not request.is_over]
+
+    def _set_timer(self, cohort: Cohort) -> None:
+        earliest = min([request.call.deadline for request in cohort.requests])
+        cohort.deadline = (earliest // TIMER_S + 1.2) * TIMER_S
+        self._deadlines.add(cohort)
+
+    def _expire_overdue(self, cohort: Cohort) -> None:
+        for request in list(cohort.requests):
+            if not request.is_over and request.call.deadline <= cohort.deadline - TIMER_S / 10:
+                self._expire(request)
+        if cohort.requests:
+            self._set_timer(cohort)
+
+    # ---- in the queue of their tenant: see `Source` ----
+
+    def _enqueue(self, queue: Queue, requests: list[Request]) -> None:
+        """Each renewal enters the queue alone, so that it may go first."""
+        renewals, others = [], []
+        for request in requests:
+            if request.is_write and upkeep_of(request.op) is Upkeep.RENEWAL:
+                renewals.append([request])
+            else:
+                others.append(request)
+        for together in filter(None, (*renewals, others)):
+            size_bytes = sum([request.size_bytes for request in together])
+            deadline = min([request.call.deadline for request in together])
+            work = QueuedBatch(self, together, size_bytes, self._context.now(), deadline)
+            work.unary = together[0].op
+            if together[0].call.is_admitted:
+                queue.start_now(work)
+            elif not work.is_over():
+                queue.enter(work, may_go_first=together is not others)
+
+    def is_wanted(self, request: Request, /) -> bool:
+        return not request.is_over
+
+    def decode(self, request: Request, /) -> tuple[Op, int]:
+        return request.op, len(request.data)
+
+    def divide(self, _request: Request, _keys_max: float, _bytes_max: float, /) -> Sequence[Request]:
+        return ()
+
+    def start_piece(self, requests: list[Request], _: list[Op | DecodeError], piece: Piece, /) -> None:
+        piece.unanswered = len(requests)
+        for request in requests:
+            request.piece = piece
+        self._start(requests)
+
+    def refuse_piece(
+        self, requests: list[Request], _: list[Op | DecodeError], refusal: HoldfastError, /
+    ) -> None:
+        """The delay slows down a caller that ignores refusals."""
+        (request,) = requests
+        assert request.cohort.tenant is not None, "it was admitted"
+        now, rest_until = self._context.now(), request.cohort.tenant.queue.rest_until(REFUSAL_S)
+        delay_s = min(rest_until - now, (request.call.deadline - now) / 2)
+        asyncio.get_running_loop().call_later(delay_s, self._refuse, request, refusal)

@@ -1,0 +1,173 @@
+"""The batch, in which every operation travels through a node, and the reply of one shard to it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast.token import Token
+from holdfast.units import Units
+from holdfast_raft.consensus.proposals import EntryTimes
+
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.op import Op, row_count
+from holdfast_node.cache.results import OpResult
+from holdfast_node.requests import messages
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.shard.reads import Read
+from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.writes import Outcomes, Write
+from holdfast_node.tracing import slow
+from holdfast_node.tracing.spans import Span
+
+Times = tuple[float, EntryTimes | None, EntryTimes | None]
+"""When a Write was settled, and its `times` and `behind`. Only slow and traced replies look at them."""
+
+
+class Batch:
+    """What the operations of a batch share. The fields are those of holdfast.v1.StreamRequest.
+
+    Attributes:
+        began, deadline: monotonic seconds.
+        units: of its namespace when its operations were decoded.
+        access_table: the permissions by which its first operations were checked.
+        earlier: of a batch that runs in pieces: the latest writes of each shard. Later reads wait for them.
+        reply: receives the replies, possibly before `Executor.run` returns.
+    """
+
+    __slots__ = (
+        "_decoded_token", "access_table", "answered_below", "began", "caller", "deadline", "earlier",
+        "namespace", "reply", "session", "spans", "tag", "token", "units",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        caller: Caller,
+        namespace: str,
+        session: bytes,
+        reply: Callable[[Reply], None],
+        *,
+        began: float = 0.0,
+        deadline: float = 0.0,
+        token: bytes = b"",
+        answered_below: int = 0,
+        tag: int = 0,
+    ) -> None:
+        self.caller = caller
+        self.namespace = namespace
+        self.session = session
+        self.reply = reply
+        self.began = began
+        self.deadline = deadline
+        self.token = token
+        self.answered_below = answered_below
+        self.tag = tag
+        self.units: Units | None = None
+        self.access_table: object = None
+        self.earlier: dict[Shard, Write] | None = None
+        self.spans: dict[int, list[Span]] | None = None  # of traced operations, by sequence
+        self._decoded_token: Token | HoldfastError | None = None
+
+    def decoded_token(self, context: NodeContext) -> Token | HoldfastError:
+        """Decodes it once for all shards, since it has an entry for each. The error is BAD_TOKEN."""
+        if self._decoded_token is None:
+            try:
+                self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
+            except HoldfastError as problem:
+                problem.__traceback__ = problem.__context__ = None  # they would keep it parsed, in a cycle
+                self._decoded_token = problem
+        return self._decoded_token
+
+    def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
+        """Replies to operations that have reached no shard."""
+        if ops:
+            self.reply(Settled(self, None, ops, problem))
+
+    def refuse_sequences(self, sequences: Iterable[int], problem: HoldfastError) -> None:
+        """The same for operations that were not decoded."""
+        self.refuse([Op(sequence, 0, b"") for sequence in sequences], problem)
+
+
+class Settled:
+    """The outcome of the writes of a batch in one shard, or a refusal before any shard.
+
+    Attributes:
+        outcome: the results, or the error for all operations.
+        owed: bytes reserved for values in the results.
+        at: how many of `ops` have had their results.
+        times: None: it was refused immediately.
+    """
+
+    __slots__ = ("applied_index", "at", "batch", "ops", "outcome", "owed", "shard", "times")
+
+    def __init__(
+        self,
+        batch: Any,
+        shard: Shard | None,
+        ops: Sequence[Op],
+        outcome: Outcomes | HoldfastError,
+        times: Times | None = None,
+        applied_index: int = 0,
+        owed: int = 0,
+    ) -> None:
+        self.batch = batch  # of its owner's subclass of Batch
+        self.shard = shard
+        self.ops = ops
+        self.outcome = outcome
+        self.applied_index = applied_index
+        self.owed = owed
+        self.at = 0
+        self.times = times
+
+
+Reply = Settled | Read
+"""Some operations of a batch that wait for nothing but their response."""
+
+
+def time_spent(reply: Reply, now: float) -> slow.Parts:
+    """Where the time went. The wait behind a slow entry counts for what that entry was waiting for."""
+    if isinstance(reply, Read):
+        return [(slow.QUEUE, reply.started_at), (slow.BARRIER, reply.settled_at or now), (slow.ANSWER, now)]
+    ready, entry, behind = reply.times or (now, None, None)
+    parts = _parts_of(behind, entry.proposed_at if entry else ready) if behind else []
+    parts += [(slow.QUEUE, ready)] if entry is None else [*_parts_of(entry, ready), (slow.APPLY, ready)]
+    return [*parts, (slow.ANSWER, now)]
+
+
+def timed(reply: Reply, now: float, at: int | None = None) -> slow.Timed:
+    """The breakdown of a reply that has been encoded. at: only of this operation."""
+    batch, ops = reply.batch, reply.ops if at is None else reply.ops[at : at + 1]
+    return slow.Timed(
+        batch.namespace[: slow.NAME_MAX],
+        0 if reply.shard is None else reply.shard.entry.group,
+        slow.kind_of(ops),
+        row_count(ops),
+        ops[0].level,
+        _reason(reply, at or 0) if len(ops) == 1 or not isinstance(reply.outcome, list) else "",
+        batch.began,
+        slow.within(time_spent(reply, now), batch.began, now),
+    )
+
+
+def _reason(reply: Reply, at: int) -> str:
+    result = reply.outcome[at] if isinstance(reply.outcome, list) else reply.outcome
+    if isinstance(result, HoldfastError):
+        return result.reason.name
+    return Reason(result.error).name if isinstance(result, OpResult) and result.error else ""
+
+
+def _parts_of(entry: EntryTimes, until: float) -> slow.Parts:
+    """The leader's disk and the followers work at the same time. The disk counts first."""
+    committed = min(entry.committed_at or until, until)
+    durable = min(entry.durable_at or committed, committed)
+    return [(slow.QUEUE, entry.proposed_at), (slow.DISK, durable), (slow.QUORUM, committed)]
+
+
+def refusable(data: Sequence[bytes], decoded: Sequence[Op | DecodeError]) -> list[Op]:
+    """Returns the operations for `Batch.refuse`. Of an invalid one, only the sequence remains."""
+    return [
+        op if isinstance(op, Op) else Op(messages.sequences_of((encoded,))[0], 0, b"")
+        for encoded, op in zip(data, decoded, strict=True)
+    ]

@@ -1,0 +1,273 @@
+"""One frame of a stream: a batch whose operations are decoded here, all at once or in the pieces of a queue.
+
+Invariants:
+- Its operations start in their order. After a refusal by the queue only deletes and renewals start.
+- A write is refused if one in an earlier piece has failed for one of its keys. Otherwise the retry of that
+  one would undo it.
+- No write leaves the queue while the cancellation of its stream may be unread after a pause of the node.
+- Operations beyond FRAME_OPERATIONS_MAX rows are refused.
+- A piece is in progress until its answers have been sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from holdfast._shared import retry
+from holdfast.errors import HoldfastError
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.encoding.operations import decode, decode_each
+from holdfast_node.cache.op import PUT_MANY, Op, row_count
+from holdfast_node.quotas.tenants.queue import Piece, Queue
+from holdfast_node.quotas.tenants.tenants import Tenant
+from holdfast_node.requests import messages
+from holdfast_node.requests.batch import Batch, Reply, refusable, timed
+from holdfast_node.requests.call import Call, too_old
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Executor
+from holdfast_node.requests.queued import QueuedBatch
+from holdfast_node.rpc import convert
+from holdfast_node.v1 import frame_pb2 as private
+
+COLUMNS_PIECES_MAX: Final = 4
+"""Columns that are larger than this many pieces of a low limit are divided."""
+
+
+class Owner(Protocol):
+    """The stream of a frame."""
+
+    context: NodeContext
+    executor: Executor
+    call: Call
+    caller: Caller
+    session: bytes
+
+    def add_reply(self, reply: Reply) -> None: ...
+    def rest(self, tenant: Tenant, operations: int, size_bytes: int) -> None: ...
+    def has_left_queue(self, frame: Frame) -> None: ...
+
+
+class Frame(Batch):
+    """A frame with unanswered operations.
+
+    Attributes:
+        position: how many operations its stream has had before it.
+        left: operations whose results have not been sent.
+        working: operations that have no result yet, each row of columns counted as one.
+        pays_for_bytes: its answers count against a limit of its tenant.
+        queue, waiting: set if it has entered a queue, and while some of its operations are still there.
+    """
+
+    __slots__ = (
+        "_failed", "_owner", "_pieces", "_rows", "has_columns", "left", "pays_for_bytes", "position",
+        "queue", "size_bytes", "tenant", "waiting", "working",
+    )  # fmt: skip
+    queue: Queue
+    _failed: _FailedWrites
+
+    def __init__(self, owner: Owner, raw: private.RawStreamRequest, tenant: Tenant, position: int) -> None:
+        now = owner.context.now()
+        super().__init__(
+            owner.caller,
+            raw.namespace or DEFAULT_NAMESPACE,
+            owner.session and (raw.session or owner.session),
+            owner.add_reply,
+            began=now,
+            deadline=now + (raw.timeout_ms or limits.TIMEOUT_MS_DEFAULT) / 1000,
+            token=raw.token,
+            answered_below=raw.answered_below,
+            tag=raw.tag,
+        )
+        self.units = owner.context.routing.hashed_by(self.namespace)
+        self.tenant = tenant
+        self.position = position
+        self.size_bytes = self.left = self.working = 0
+        self.pays_for_bytes = self.has_columns = False
+        self.waiting: QueuedBatch[bytes] | None = None
+        self._owner = owner
+        self._rows = 0  # of the operations that have started
+        self._pieces: list[tuple[Piece, int]] = []  # each with the number of operations after it
+
+    def sequence_at(self, at: int, given: int) -> int:
+        """The sequence for the result of its operation with this index. Only a session must give one."""
+        return given if given or self.session else self.position + at + 1
+
+    def run(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+        """Starts all operations of the frame, or its next piece."""
+        context = self._owner.context
+        rows = len(ops)
+        for op in ops:
+            if type(op) is Op and op.many is not None:
+                rows += len(op.many.keys) - 1
+                self.has_columns = True
+        self._rows += rows
+        if self._rows > limits.FRAME_OPERATIONS_MAX:
+            self.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._rows))
+            return
+        # The rows that a node forwards are independent calls, so they may be refused as a whole.
+        if self.has_columns and not self.caller.has_node_secret:
+            self._take_apart(data, ops)
+        self.working += rows
+        context.hold(self.tenant, rows, 0)
+        self._owner.executor.run(self, data, ops)
+
+    def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+        """Divides a PutMany whose rows have different fates: its refusal would let later writes overtake."""
+        context, namespace = self._owner.context, self.namespace
+        known, skip = context.routing.map, context.key_offset(namespace)
+        for at, op in reversed(list(enumerate(ops))):
+            if isinstance(op, Op) and op.kind == PUT_MANY and op.many and len(op.many.keys) > 1:
+                is_mixed = known.at(namespace, min(op.many.keys)) is not known.at(
+                    namespace, max(op.many.keys)
+                )
+                if is_mixed or (context.gate.enabled and self.caller.lacks(namespace, op, skip)):
+                    rows = data[at : at + 1] = self._rows_of(data[at])
+                    ops[at : at + 1] = decode_each(rows, self.units)
+
+    def _rows_of(self, data: bytes) -> list[bytes]:
+        """Makes an operation of each row of a valid PutMany."""
+        operation = pb.Operation.FromString(data)
+        sequences = operation.put_many.sequences
+        columns = {field.name: values for field, values in operation.put_many.ListFields()}
+        self.left += len(sequences) - 1
+        if self.spans and operation.sequence in self.spans:  # they continue with the first row
+            self.spans[sequences[0]] = self.spans.pop(operation.sequence)
+        return [
+            pb.Operation(
+                sequence=sequence,
+                put_many=pb.PutMany(**{name: values[at : at + 1] for name, values in columns.items()}),
+            ).SerializeToString()
+            for at, sequence in enumerate(sequences)
+        ]
+
+    def mark_sent(self, operations: int) -> None:
+        """Counts results that have been sent, and ends pieces by that number."""
+        self.left -= operations
+        while self._pieces and self.left <= self._pieces[0][1]:
+            self.queue.end(self._pieces.pop(0)[0])
+
+    def abandon(self) -> None:
+        """The client has gone."""
+        if self.waiting is not None:
+            self.waiting.drop()
+            self.waiting = None
+        self.mark_sent(self.left)
+
+    # ---- in the queue of its tenant: see `Source` ----
+
+    def enqueue(self, queue: Queue, operations: Sequence[bytes], *, may_go_first: bool) -> None:
+        """Leaves it to the queue to start the operations. See `Queue.enter`."""
+        self.queue, self.earlier, self._failed = queue, {}, _FailedWrites()
+        self.pays_for_bytes = queue.rates.bytes is not None
+        self.waiting = QueuedBatch(self, operations, self.size_bytes, self.began, self.deadline)
+        queue.enter(self.waiting, may_go_first=may_go_first)
+
+    def is_wanted(self, _: bytes, /) -> bool:
+        return True
+
+    def decode(self, data: bytes, /) -> tuple[Op | DecodeError, int]:
+        return decode(data, self.units), len(data)
+
+    def divide(self, data: bytes, keys_max: float, bytes_max: float, /) -> Sequence[bytes]:
+        """Whole columns could use up many seconds of a limit at once."""
+        op = decode(data, self.units) if self.queue.rates.buckets else None
+        if not isinstance(op, Op) or op.many is None:
+            return ()
+        keys = len(op.many.keys)
+        keys_max, bytes_max = COLUMNS_PIECES_MAX * keys_max, COLUMNS_PIECES_MAX * bytes_max
+        if keys == 1 or (keys <= keys_max and len(data) <= bytes_max):
+            return ()
+        if op.kind == PUT_MANY:
+            return self._rows_of(data)
+        operation = pb.Operation.FromString(data)  # its client asks again for the rows that the answer lacks
+        del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
+        return [operation.SerializeToString()]
+
+    def start_piece(self, data: list[bytes], ops: list[Op | DecodeError], piece: Piece, /) -> None:
+        assert self.waiting is not None, "the queue has it"
+        self._pieces.append((piece, self.waiting.left))
+        if self._owner.call.is_abandoned or self._owner.call.is_behind:
+            for op in refusable(data, ops):
+                self._failed.add(op, too_old())
+        if self._failed.latest:
+            kept = [at for at, op in enumerate(ops) if not self._refuse_if_overtaking(op)]
+            data, ops = [data[at] for at in kept], [ops[at] for at in kept]
+        self._leave_queue_if_done()
+        self.run(data, ops)
+
+    def _refuse_if_overtaking(self, op: Op | DecodeError) -> bool:
+        if not isinstance(op, Op) or (failure := self._failed.before(op)) is None:
+            return False
+        self._failed.add(op, failure)
+        self.refuse_sequences((op.sequence,), failure)
+        return True
+
+    def refuse_piece(self, data: list[bytes], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
+        self._owner.rest(self.tenant, len(data), sum(map(len, data)))
+        refused = refusable(data, ops)
+        for op in refused:
+            self._failed.add(op, refusal)
+        # Decoded operations are too large to wait for a slow client. Their reply counts columns as one.
+        self.refuse_sequences([op.sequence for op in refused], refusal)
+        if self.queue is self.tenant.queue:
+            self._owner.context.count_refusal(self.namespace, refusal, row_count(refused) - len(refused))
+        self._leave_queue_if_done()
+
+    def _leave_queue_if_done(self) -> None:
+        if self.waiting is not None and not self.waiting.left:
+            self.waiting.drop()
+            self.waiting = None
+            del self._failed
+            self._owner.has_left_queue(self)
+
+    def record_failures(self, reply: Reply) -> None:
+        """Learns which writes have failed. Call it while operations are `waiting`."""
+        outcome = reply.outcome
+        if isinstance(outcome, HoldfastError | list):
+            outcomes = outcome if isinstance(outcome, list) else [outcome] * len(reply.ops)
+            for op, result in zip(reply.ops, outcomes, strict=True):
+                if isinstance(result, HoldfastError) and retry.may_pass(result.reason):
+                    self._failed.add(op, result)
+
+
+class _FailedWrites:
+    """The writes of a frame that its client may send again. A range counts as all keys."""
+
+    def __init__(self) -> None:
+        self.latest: HoldfastError | None = None
+        self._by_key: dict[bytes, HoldfastError] = {}
+        self._has_range = False
+
+    def add(self, op: Op, problem: HoldfastError) -> None:
+        if op.kind and not op.level:  # no kind: it was refused without being decoded
+            self.latest = problem.under(Outcome.REFUSED)
+            self._by_key.update(dict.fromkeys(op.keys(), self.latest))
+            self._has_range |= op.range is not None
+
+    def before(self, op: Op) -> HoldfastError | None:
+        """The failure of a write that this operation must not overtake."""
+        if op.level:
+            return None
+        found = next((self._by_key[key] for key in op.keys() if key in self._by_key), None)  # noqa: SIM118
+        return found or (self.latest if self._has_range or op.range is not None else None)
+
+
+def note_reply(context: NodeContext, reply: Reply, now: float) -> None:
+    """Once all of a reply to a frame is encoded: ends its spans, and lists it if it was slow."""
+    if reply.at < len(reply.ops):
+        return
+    frame, trace_id = reply.batch, 0
+    if frame.spans and context.tracer is not None:
+        for at, op in enumerate(reply.ops):
+            for span in frame.spans.pop(op.sequence, ()):
+                context.tracer.end(span, timed(reply, now, at))
+                trace_id = span.trace_id
+    if context.slow.admits(frame.namespace, frame.began, now):
+        context.slow.add(timed(reply, now)._replace(trace_id=trace_id))
