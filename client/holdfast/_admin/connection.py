@@ -183,8 +183,11 @@ class Connection(Admin):
         self.pin.endpoints_agree = True
 
     async def _identify_endpoints(self, quickly: Collection[str]) -> dict[str, Identity]:
-        """Returns who answers at each endpoint. Those in `quickly` get only a short time."""
-        limits_s = (HEDGE_S if each in quickly else self.silence_s for each in self._given)
+        """Returns who answers at each endpoint. Those in `quickly` get only a short time to connect, once."""
+        limits_s = (
+            max(0.0, HEDGE_S - self._links.connecting_s(each)) if each in quickly else self.silence_s
+            for each in self._given
+        )
         found = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
         answers = zip(self._given, found, strict=True)
         return {address: each for address, each in answers if isinstance(each, Identity)}

@@ -97,10 +97,15 @@ class Links:
         self._numbers = itertools.count()
         self._links: dict[str, Link] = {}
         self._dials: dict[str, asyncio.Task[Link | ConnectError]] = {}
+        self._dialed_at: dict[str, float] = {}
         self._is_closed = False
 
     def is_connecting(self, address: str) -> bool:
         return address in self._dials
+
+    def connecting_s(self, address: str) -> float:
+        """How long the present attempt to connect has been waiting; 0 if there is none."""
+        return system.monotonic() - self._dialed_at[address] if self.is_connecting(address) else 0.0
 
     async def open(self, address: str) -> Link:
         """Returns the link to an address. Raises ConnectError.
@@ -114,6 +119,7 @@ class Links:
             self._pool.drain(self._links.pop(address).key, _DRAIN_S)
         while not self._is_closed:
             if address not in self._dials:
+                self._dialed_at[address] = system.monotonic()
                 self._dials[address] = asyncio.create_task(self._dial(address))
             dial = self._dials[address]
             await asyncio.wait([dial])
