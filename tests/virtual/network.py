@@ -300,9 +300,10 @@ class Connection(_Socket):
 
     def _transmit(self, content: bytes | str) -> None:
         world = self.network.world
-        is_queued = self._link.bytes_per_s and self._on_the_way
-        leaves_at = max(world.now, self._on_the_way[-1].arrives_at) if is_queued else world.now
-        arrives_at = leaves_at + self.network.delay_s(self._link, len(content))
+        arrives_at = world.now + self.network.delay_s(self._link, len(content))
+        if (bytes_per_s := self._link.bytes_per_s) and self._on_the_way:
+            # Segments share the bandwidth, but their latencies overlap.
+            arrives_at = max(arrives_at, self._on_the_way[-1].arrives_at + len(content) / bytes_per_s)
         self._on_the_way.append(_Segment(content, world.now, arrives_at))
         if len(self._on_the_way) == 1:
             world.at(arrives_at, self._deliver)
