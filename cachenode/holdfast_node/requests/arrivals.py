@@ -1,4 +1,4 @@
-"""Admits the gateway's requests. Those that arrive alike in one pass of the event loop share that work.
+"""Admits the gateway's requests. Similar requests in one pass of the event loop are admitted together.
 
 Invariants:
 - Only requests of callers with the same permissions share a cohort, and so a batch.
@@ -107,7 +107,8 @@ class Arrivals:
         del self._cohorts[cohort.key]
         if not (requests := self.permitted(list(cohort.requests))):
             return
-        first, call, tenants = requests[0], requests[0].call, context.tenants
+        first = requests[0]
+        call, tenants = first.call, context.tenants
         tenant = tenants.consumers if first.op.kind in QUEUE_KINDS else tenants.of(first.asked.namespace)
         size_bytes = sum([request.size_bytes for request in requests])
         if self._reserve(tenant, call, len(requests), size_bytes) is not None:
@@ -146,6 +147,7 @@ class Arrivals:
 
     def _set_timer(self, cohort: Cohort) -> None:
         earliest = min([request.call.deadline for request in cohort.requests])
+        # A little after the next multiple of TIMER_S, so that a timer set for that multiple fires first.
         cohort.deadline = (earliest // TIMER_S + 1.2) * TIMER_S
         self._deadlines.add(cohort)
 
@@ -197,6 +199,7 @@ class Arrivals:
         """The delay slows down a caller that ignores refusals."""
         (request,) = requests
         assert request.cohort.tenant is not None, "it was admitted"
-        now, rest_until = self._context.now(), request.cohort.tenant.queue.rest_until(REFUSAL_S)
+        now = self._context.now()
+        rest_until = request.cohort.tenant.queue.rest_until(REFUSAL_S)
         delay_s = min(rest_until - now, (request.call.deadline - now) / 2)
         asyncio.get_running_loop().call_later(delay_s, self._refuse, request, refusal)

@@ -138,7 +138,8 @@ def time_spent(reply: Reply, now: float) -> slow.Parts:
 
 def timed(reply: Reply, now: float, at: int | None = None) -> slow.Timed:
     """The breakdown of a reply that has been encoded. at: only of this operation."""
-    batch, ops = reply.batch, reply.ops if at is None else reply.ops[at : at + 1]
+    batch = reply.batch
+    ops = reply.ops if at is None else reply.ops[at : at + 1]
     return slow.Timed(
         batch.namespace[: slow.NAME_MAX],
         0 if reply.shard is None else reply.shard.entry.group,

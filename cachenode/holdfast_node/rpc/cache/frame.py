@@ -255,7 +255,8 @@ class _FailedWrites:
         """The failure of a write that this operation must not overtake."""
         if op.level:
             return None
-        found = next((self._by_key[key] for key in op.keys() if key in self._by_key), None)  # noqa: SIM118
+        keys = op.keys()
+        found = next((self._by_key[key] for key in keys if key in self._by_key), None)
         return found or (self.latest if self._has_range or op.range is not None else None)
 
 
