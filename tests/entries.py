@@ -67,3 +67,12 @@ def copy_of(state: State) -> State:
         builder.feed(chunk)
     image.release()
     return State.restored(builder)
+
+
+def apply_decoded(state, op, stamp):
+    """Applies a write as the leader does that has decoded it, and returns its result."""
+    runs = [commands.Run(b"s" * 16, 0, [b""], decoded=[op])]
+    ((result,),) = state.apply(
+        commands.encode_batch(stamp, runs), commands.Entry(commands.BATCH, stamp, runs)
+    )
+    return result

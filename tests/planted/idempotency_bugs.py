@@ -13,7 +13,7 @@ IDEMPOTENCY_BUGS = (
         "The record of an idempotency key ends at the not_after of its attempt, like that of a request id.",
         _SOURCE,
         "A repeat comes after the time of the attempt that took effect.",
-        (Edit(_OPERATIONS, "changed = until,", "changed = op.not_after,"),),
+        (Edit("holdfast_node.cache.sessions", "keyed_until or op.not_after", "op.not_after or keyed_until"),),
     ),
     Bug(
         "key-reuse-unnoticed",

@@ -18,7 +18,7 @@ PUT_BUGS = (
         "the record of a put with an idempotency key ends with its first attempt",
         _ONCE,
         "a put with an idempotency key is repeated after the deadline of its first attempt",
-        (Edit("holdfast_node.cache.encoding.operations", "changed = until,", "changed = op.not_after,"),),
+        (Edit("holdfast_node.cache.sessions", "keyed_until or op.not_after", "op.not_after or keyed_until"),),
     ),
     Bug(
         "put-overfills-table",

@@ -21,6 +21,7 @@ from holdfast_node.cache.op import ABSENT, COMPARE_AND_SET, DELETE, GET, INCREME
 from holdfast_node.cache.policy import BYTES, KEYS, Eviction, Policy, Size
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.sessions import IDEMPOTENT, value_bytes
+from msgspec.structs import replace
 
 
 class Held(NamedTuple):
@@ -44,7 +45,7 @@ def bare(result: OpResult) -> OpResult:
     txn = result.txn
     if txn is not None:
         txn = TxnOutcome(txn.succeeded, tuple(bare(step) for step in txn.results))
-    return result._replace(message="", field="", retry_after_ms=0, txn=txn)
+    return replace(result, message="", field="", retry_after_ms=0, txn=txn)
 
 
 @lru_cache(4096)
@@ -189,7 +190,7 @@ class Model:
             op, message = decode(data), pb.Operation.FromString(data)
             message.ClearField("not_after_ms")
             if op and op.not_after >= self.stamp:
-                op = op._replace(not_after=until) if op.not_after <= until else None
+                op = replace(op, not_after=until) if op.not_after <= until else None
             results.append(self.operation(op, message.SerializeToString(), session))
         return results
 

@@ -30,8 +30,9 @@ from holdfast_node.cache.op import (
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
+from msgspec.structs import replace
 
-from tests.entries import STAMP, batch, copy_of
+from tests.entries import STAMP, apply_decoded, copy_of
 
 KEYS = [b"%c%d" % (letter, number) for letter in b"abc" for number in range(8)]
 DATABASE = Consumer(1, "database", b"b", stores=True, copies=False, bytes_max=400)
@@ -51,8 +52,8 @@ class World:
 
     def apply(self, state, op):
         self.sequence += 1
-        op = op._replace(sequence=self.sequence, not_after=self.stamp + 1000)
-        ((result,),) = state.apply(batch(b"", stamp=self.stamp, session=b"s" * 16), [[op]])
+        op = replace(op, sequence=self.sequence, not_after=self.stamp + 1000)
+        result = apply_decoded(state, op, self.stamp)
         self.refusals.add(result.error)
         return result
 

@@ -144,7 +144,7 @@ def test_a_damaged_get_request_is_decoded_as_by_protobuf(key) -> None:
             asked, wants_text, key = decode(data)
         except HoldfastError as refusal:
             return refusal.reason, refusal.field
-        return asked.namespace, asked.get_fields, asked.token, wants_text, key
+        return asked.namespace, repr(asked.template), asked.token, wants_text, key
 
     whole = pb.GetRequest(key=key, get={"level": 4}, text=True).SerializeToString()
 
@@ -177,7 +177,7 @@ victims = st.sampled_from(
 @given(st.lists(runs, max_size=4), UNITS, victims)
 def test_a_batch_has_the_bytes_that_protobuf_gives_it_and_is_read_back(runs, units, victims) -> None:
     message = stored.Batch(
-        runs=[run._asdict() for run in runs],
+        runs=[{name: getattr(run, name) for name in stored.Run.DESCRIPTOR.fields_by_name} for run in runs],
         units=units and commands.units_message(units),
         victims=victims and victims._asdict(),
     )

@@ -26,6 +26,7 @@ from holdfast_node.node.shard_routing import Routing
 from holdfast_node.requests import messages
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 STAMP = 1_000_000
 REPLICAS = (Replica(1, "n:1"),)
@@ -73,7 +74,7 @@ class Cluster:
             result = shard.state.read(op)
             page = result.page
             if page is not None and not page.next and shard.entry.range.end:
-                result = result._replace(page=page._replace(next=shard.entry.range.end))
+                result = replace(result, page=page._replace(next=shard.entry.range.end))
         found: list[wire.Result] = []
         holder = wire.StreamResponse().answers.add()
         messages.add_result(holder.results, 1, result, shard.entry.units)

@@ -22,6 +22,7 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import MARKS_LEVEL, REAL_TIME_LEVEL
+from msgspec.structs import replace
 
 from tests.property.cache_model import Model, Refused
 from tests.sim import violation as rule
@@ -123,7 +124,7 @@ class LineageModel(Model):
         for step, outcome in steps:
             if step.meaning == REMOVAL and self.policy.consumers and self.revision == revision:
                 self.revision += 1  # of a key that does not exist
-                result = result._replace(revision=self.revision)
+                result = replace(result, revision=self.revision)
             if step.meaning == REMOVAL:
                 self.writes.append((step.key, self.revision, None, False))
             elif step.kind in (PUT, COMPARE_AND_SET, INCREMENT):
@@ -313,5 +314,5 @@ def _continued(op: Op, answer: OpResult) -> Op:
     if op.txn is not None and answer.txn is not None:
         branch = "then" if answer.txn.succeeded else "otherwise"
         steps: Any = tuple(map(_continued, getattr(op.txn, branch), answer.txn.results))
-        return op._replace(txn=op.txn._replace(**{branch: steps}))
-    return op._replace(sum=op.sum._replace(initial=answer.number - op.sum.by)) if op.sum else op
+        return replace(op, txn=op.txn._replace(**{branch: steps}))
+    return replace(op, sum=op.sum._replace(initial=answer.number - op.sum.by)) if op.sum else op

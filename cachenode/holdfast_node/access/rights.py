@@ -27,7 +27,7 @@ from holdfast_node.access.table import (
     READ,
     WRITE,
 )
-from holdfast_node.cache.op import GET, INCREMENT, KEY_AT, KIND_AT, PUT, RETURN_PREVIOUS_AT, Op
+from holdfast_node.cache.op import GET, INCREMENT, PUT, Op
 
 
 class KeyRights(NamedTuple):
@@ -44,12 +44,12 @@ class KeyRights(NamedTuple):
         for op in ops:
             if type(op) is not Op:
                 return False
-            kind = op[KIND_AT]
+            kind = op.kind
             if kind == GET:
-                if not op[KEY_AT].startswith(read, skip):
+                if not op.key.startswith(read, skip):
                     return False
-            elif kind == PUT and not op[RETURN_PREVIOUS_AT]:
-                if not op[KEY_AT].startswith(write, skip):
+            elif kind == PUT and not op.return_previous:
+                if not op.key.startswith(write, skip):
                     return False
             elif self.lacking(op, skip):
                 return False

@@ -22,11 +22,9 @@ from holdfast_node.cache.op import (
     GET,
     INCREMENT,
     INT64_MIN,
-    KIND_AT,
     NO_REVISION,
     PUT,
     PUT_MANY,
-    RETURN_PREVIOUS_AT,
     TXN,
     Op,
 )
@@ -94,7 +92,7 @@ def _values(steps: Iterable[Op]) -> list[tuple[bytes, bytes]]:
 
 def answers_values(op: Op) -> bool:
     """Whether a write answers with values."""
-    return op[RETURN_PREVIOUS_AT] or op[KIND_AT] == TXN
+    return op.return_previous or op.kind == TXN
 
 
 def too_large(size_bytes: int) -> str:

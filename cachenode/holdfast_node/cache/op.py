@@ -4,15 +4,17 @@ Its keys and ranges are places (holdfast/units.py): the keys themselves, or in a
 the unit and then the key.
 
 Invariant: an Op from encoding/operations.py is within all bounds, so no later code validates it. All kinds
-share one class, because every operation creates one.
+share one class, because every operation creates one. It is a msgspec Struct, like the other records of the
+request path: that is quicker to create and to read than a named tuple or a dataclass.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import NamedTuple
 
 from holdfast.keys import KeyRange
+from msgspec import Struct
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import Mirror, Role
@@ -109,7 +111,7 @@ class MirrorStep(NamedTuple):
     asked_ms: int = 0
 
 
-class Columns(NamedTuple):
+class Columns(Struct, frozen=True):
     """Gets, which have only `keys`, or puts without conditions. `ttls` is empty if no key expires."""
 
     keys: Sequence[bytes]
@@ -120,7 +122,7 @@ class Columns(NamedTuple):
     ttls: Sequence[int] = ()
 
 
-class Op(NamedTuple):
+class Op(Struct, frozen=True, gc=False):
     """One decoded operation. Fields that its kind does not use keep their defaults.
 
     Attributes:
@@ -214,30 +216,10 @@ class Op(NamedTuple):
         return 1 if self.range is None else limits.DELETE_KEYS_MAX
 
 
-# Positions in an Op, for code that runs for every operation: an index is faster than an attribute.
-KIND_AT: Final = 1
-KEY_AT: Final = 2
-NOT_AFTER_AT: Final = 3
-VALUE_AT: Final = 5
-RETURN_PREVIOUS_AT: Final = 9
-LEVEL_AT: Final = 10
-RANGE_AT: Final = 13
-MANY_AT: Final = -1
-
-
-def defaults(first: str, before: str = "", **changed: Any) -> tuple[Any, ...]:
-    """The defaults of the fields from `first` up to `before`, or to the end, for building an Op by position.
-
-    The constructor fills in the defaults itself, at three times the cost.
-    """
-    position = Op._fields.index
-    return Op(0, 0, b"", **changed)[position(first) : position(before) if before else None]
-
-
 def row_count(ops: Sequence[Op]) -> int:
     """How many operations these are to their callers: each row of columns is one."""
     count = len(ops)
     for op in ops:
-        if (many := op[MANY_AT]) is not None:
+        if (many := op.many) is not None:
             count += len(many.keys) - 1
     return count

@@ -22,6 +22,7 @@ from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.types import Item
 from holdfast.units import HASH_BYTES, is_among
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
@@ -46,15 +47,13 @@ from holdfast_node.cache.op import (
 )
 from holdfast_node.cache.op import PUT as PUT_OP
 from holdfast_node.cache.policy import Size
-from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome, success
+from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome
 from holdfast_node.feature_levels import ACCESS_LEVEL
 
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 _unpack = HEADER.unpack_from
 _pack = HEADER.pack
-_new = tuple.__new__  # the constructor of a named tuple takes twice as long
 _NOT_FOUND = OpResult()
-_AFTER_TTL = _NOT_FOUND[OpResult._fields.index("ttl_ms") + 1 :]
 _RAISED = tuple(min(before + 1, RECENCY_MAX) for before in range(256))
 """The recency of a key that is written again, by its recency before."""
 
@@ -96,7 +95,7 @@ def _put(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
     record = _pack(recency, revision, deadline_ms) + value
     if op.return_previous and old is not None:
         return OpResult(0, revision, old[HEADER_BYTES:]), PUT, record
-    return success(revision), PUT, record
+    return OpResult(0, revision), PUT, record
 
 
 def _delete(op: Op, old: bytes | None, _: int, revision: int) -> Decision:
@@ -142,7 +141,7 @@ def _touch(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
     deadline_ms = stamp_ms + op.ttl_ms if op.ttl_ms else 0
     # The key keeps the revision that wrote its value: a touch must not break another client's CompareAndSet.
     record = _pack(_RAISED[recency], present, deadline_ms) + old[HEADER_BYTES:]
-    return success(revision), TOUCHED, record
+    return OpResult(0, revision), TOUCHED, record
 
 
 def _get(_: Op, old: bytes | None, stamp_ms: int, __: int) -> Decision:
@@ -157,8 +156,8 @@ def found(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpRe
     if 0 < deadline_ms <= hide_expired_at:
         return _NOT_FOUND
     # A key that exists has time left, if only a part of a millisecond. 0 would mean that it never expires.
-    first = 0, revision, record[HEADER_BYTES:], 0, deadline_ms and max(deadline_ms - stamp_ms, 1)
-    return _new(OpResult, first + _AFTER_TTL)
+    ttl_ms = deadline_ms and max(deadline_ms - stamp_ms, 1)
+    return OpResult(0, revision, record[HEADER_BYTES:], ttl_ms=ttl_ms)
 
 
 _STEPS: dict[int, Step] = {
@@ -282,7 +281,7 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
         result, event, record = _STEPS[step.kind](step, old, space.stamp_ms, revision)
         if result.error:
             field = f"txn.{'then' if succeeded else 'otherwise'}[{index}]"
-            return result._replace(field=field, message=f"{field}: {result.message}")
+            return replace(result, field=field, message=f"{field}: {result.message}")
         results.append(result)
         if event:
             after[step.key] = record

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
+from msgspec.structs import replace
 
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import (
@@ -243,7 +244,7 @@ class MemoryBound(NamedTuple):
     def explained(self, refusal: OpResult) -> OpResult:
         """The refusal with its true cause: the state knows only its budget."""
         if refusal.error == Reason.OUT_OF_SPACE and not refusal.field:  # a field names a namespace's limit
-            return refusal._replace(message=self.why, retry_after_ms=RETRY_AFTER_MS)
+            return replace(refusal, message=self.why, retry_after_ms=RETRY_AFTER_MS)
         return refusal
 
 

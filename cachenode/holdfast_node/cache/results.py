@@ -1,8 +1,8 @@
-"""The results of the state machine: one small tuple for each operation.
+"""The results of the state machine: one small record for each operation.
 
 Invariants:
 - A result contains no index, node or sequence. The shard adds them.
-- Results are immutable and shared: the session table keeps the same tuple that was returned.
+- Results are immutable and shared: the session table keeps the same one that was returned.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
 from holdfast.types import Item
+from msgspec import Struct
 
 
 class Page(NamedTuple):
@@ -93,7 +94,7 @@ class ManyResults(NamedTuple):
     errors: Sequence[OpResult] = ()
 
 
-class OpResult(NamedTuple):
+class OpResult(Struct, frozen=True, gc=False):
     """The result of one operation.
 
     Attributes:
@@ -132,24 +133,8 @@ class OpResult(NamedTuple):
     many: ManyResults | None = None
 
 
-VALUE_AT: Final = 2
-"""The position of `value` in an OpResult."""
-
 RESULT_BYTES: Final = 24
 """About what a result takes in a response besides its value."""
-
-_new = tuple.__new__
-_REST = OpResult()[VALUE_AT:]
-
-
-def success(revision: int) -> OpResult:
-    """A success with a revision only: the result of most writes.
-
-    It is built by position because the constructor of the named tuple fills in all defaults, at
-    twice the cost.
-    """
-    first = 0, revision
-    return _new(OpResult, first + _REST)
 
 
 def size_of(result: OpResult) -> int:

@@ -6,34 +6,33 @@ from collections.abc import Sequence
 from itertools import repeat
 
 from holdfast.errors import Reason
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache import operations
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import Run
-from holdfast_node.cache.encoding.operations import as_idempotent
+from holdfast_node.cache.encoding.operations import idempotent_check
 from holdfast_node.cache.mirror import steps as mirror_steps
-from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, PUT, Columns, Op, defaults
+from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, PUT, Columns, Op
 from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.results import ManyResults, OpResult
 from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, with_ttl_checks
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
 BUSY_RETRY_MS = 1000
-_new = tuple.__new__  # the constructor of a named tuple takes three times as long
-_AFTER_TTL = defaults("if_revision")
 
 Writes = Sequence[Op | DecodeError]
 
 
 def apply(space: Content, sessions: Sessions, run: Run, ops: Writes) -> Sequence[OpResult]:
     """The result of each write. ops: the run's operations, decoded."""
-    session_id, answered_below, _, author = run
-    if author:
+    session_id = run.session
+    if run.author:
         first = len(space.history.events)
-        results = apply(space, sessions, run._replace(author=""), ops)
-        space.history.sign(first, (author, space.stamp_ms))
+        results = apply(space, sessions, replace(run, author=""), ops)
+        space.history.sign(first, (run.author, space.stamp_ms))
         return results
     if not session_id:
         return [_apply_without_session(space, op) for op in ops]
@@ -48,7 +47,7 @@ def apply(space: Content, sessions: Sessions, run: Run, ops: Writes) -> Sequence
             until = op.not_after
     # An operation with a later not_after is refused, so it must not prolong the session.
     latest = space.stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX
-    session = sessions.open(session_id, answered_below, min(until, latest), space.stamp_ms)
+    session = sessions.open(session_id, run.answered_below, min(until, latest), space.stamp_ms)
     return _apply_in_order(space, sessions, session, ops)
 
 
@@ -71,9 +70,9 @@ def _apply_in_order(
         elif not stamp_ms <= op.not_after <= latest_ms:
             result = _untimely(op, stamp_ms)
         else:
-            write = as_idempotent(op, keyed[len(results)], latest_ms) if is_keyed else op
+            check = idempotent_check(op, keyed[len(results)]) if is_keyed else op.check
             may_be_retry = op.sequence < session.mark or op.sequence in session.applied
-            if may_be_retry and (recorded := session.answer(write, stamp_ms)):
+            if may_be_retry and (recorded := session.answer(op, check, stamp_ms)):
                 result = recorded
             elif sessions.byte_count >= table_bytes_max:
                 result = _table_full(is_keyed=is_keyed)
@@ -81,7 +80,7 @@ def _apply_in_order(
                 has_features = space.queues or space.is_read_only or op.feature or op.meaning
                 result = _write(space, op) if has_features else operations.write(space, op)
                 if not result.error:
-                    sessions.record(session, write, result, is_idempotent=is_keyed)
+                    sessions.record(session, op, check, result, latest_ms if is_keyed else 0)
         results.append(result)
     return results
 
@@ -91,8 +90,9 @@ def _apply_rows(space: Content, sessions: Sessions, session: Session, rows: Colu
     if space.level >= IDEMPOTENCY_LEVEL:
         rows = with_ttl_checks(rows)
     ttls = rows.ttls or repeat(0)
-    fields = zip(rows.sequences, repeat(PUT), rows.keys, rows.not_afters, rows.checks, rows.values, ttls)
-    puts = [_new(Op, each + _AFTER_TTL) for each in fields]
+    puts = list(
+        map(Op, rows.sequences, repeat(PUT), rows.keys, rows.not_afters, rows.checks, rows.values, ttls)
+    )
     results = _apply_in_order(space, sessions, session, puts)
     revisions = [0 if result.error else result.revision for result in results]
     errors = tuple([result for result in results if result.error])

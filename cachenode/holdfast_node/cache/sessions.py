@@ -20,17 +20,17 @@ from __future__ import annotations
 
 import heapq
 import zlib
-from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice, repeat
 from operator import xor
 
 from holdfast.errors import Reason
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
-from holdfast_node.cache.results import VALUE_AT, OpResult, success
+from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import (
     IDEMPOTENCY_STEP_MS_MAX,
     REPEAT_RECORD_BYTES,
@@ -42,8 +42,6 @@ from holdfast_node.limits import (
 IDEMPOTENT = b"\0idemkey"
 """Begins the sessions of idempotency keys. Only nodes may use them."""
 _SWEEP_MS = 250
-_FEW = 32  # records
-_PLAIN = success(0)[VALUE_AT:]
 
 
 # A write that took effect: (check, not_after, revision, outcome). The outcome is None if it is the revision
@@ -82,7 +80,7 @@ def is_below_mark(reason: int, message: str) -> bool:
 def with_ttl_checks(rows: Columns) -> Columns:
     """The rows of a PutMany as they are recorded from feature level 5 on."""
     extras = map(_ttl_check, rows.ttls) if rows.ttls else repeat(_ttl_check(0))
-    return Columns(*rows[:3], list(map(xor, rows.checks, extras)), *rows[4:])
+    return replace(rows, checks=list(map(xor, rows.checks, extras)))
 
 
 def _ttl_check(ttl_ms: int) -> int:
@@ -164,7 +162,7 @@ class Session:
             self.shared = OWN
         return self.applied
 
-    def answer(self, op: Op, stamp_ms: int) -> OpResult | None:
+    def answer(self, op: Op, check: int, stamp_ms: int) -> OpResult | None:
         """The answer to a retried operation; None: the operation is new."""
         if op.sequence < self.mark:
             return OpResult(
@@ -175,14 +173,14 @@ class Session:
         known = self.applied.get(op.sequence)
         if known is None or known[1] < stamp_ms:
             return None
-        check, _, revision, outcome = known
-        if check != op.check and not _was_row(op, check):
+        known_check, _, revision, outcome = known
+        if known_check != check and not _was_row(op, known_check):
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),
                 message=f"sequence {op.sequence} was already used for another operation",
                 field="sequence",
             )
-        return success(revision) if outcome is None else outcome
+        return OpResult(revision=revision) if outcome is None else outcome
 
 
 class Sessions:
@@ -270,17 +268,21 @@ class Sessions:
         session.until = max(session.until, until)
         return session
 
-    def record(self, session: Session, op: Op, result: OpResult, *, is_idempotent: bool = False) -> None:
-        """Records a write that took effect. is_idempotent: only the table limits the session's values."""
+    def record(self, session: Session, op: Op, check: int, result: OpResult, keyed_until: int) -> None:
+        """Records a write that took effect.
+
+        keyed_until: when the record ends, if the write has an idempotency key; otherwise 0. Only the table
+        limits the values of such a session.
+        """
         kept: OpResult | None = None
-        if (op.kind != PUT or result.value is not None) and result[VALUE_AT:] != _PLAIN:
+        if (op.kind != PUT or result.value is not None) and result != OpResult(revision=result.revision):
             held = value_bytes(result)
-            has_room = is_idempotent or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
+            has_room = keyed_until or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
             if held > REPEAT_VALUE_BYTES_MAX or not has_room:
                 kept = not_kept(result.revision)
             else:
                 # `next` is not in snapshots. Replicas must answer alike, so it is not recorded.
-                kept = result._replace(next=b"") if result.next else result
+                kept = replace(result, next=b"") if result.next else result
                 session.values += held
                 self.byte_count += held
                 self.step_count += len(result.txn.results) if result.txn else 0
@@ -288,7 +290,7 @@ class Sessions:
         sequence = op.sequence
         if sequence in applied:  # for an earlier operation whose not_after has passed
             self._drop(session, (sequence,))
-        applied[sequence] = (op.check, op.not_after, result.revision, kept)
+        applied[sequence] = (check, keyed_until or op.not_after, result.revision, kept)
         self.byte_count += REPEAT_RECORD_BYTES
         self.record_count += 1
 
@@ -374,37 +376,23 @@ class Sessions:
         self.record_count += 1
 
     def _drop(self, session: Session, sequences: Sequence[int]) -> None:
-        """Drops existing records together: every write is dropped once, so the cost counts."""
-        if self.step_count:
-            self.step_count -= _step_count(map(session.applied.__getitem__, sequences))
-        dropped = map(session.writable().pop, sequences)
-        if session.values:
-            held = sum([value_bytes(applied[3]) for applied in dropped])
-        else:
-            held = 0
-            deque(dropped, maxlen=0)  # runs the map without keeping the results
-        session.values -= held
-        self.byte_count -= held + len(sequences) * REPEAT_RECORD_BYTES
+        """Drops existing records."""
+        applied = session.writable() if session.shared else session.applied
+        for sequence in sequences:
+            if (kept := applied.pop(sequence)[3]) is not None:
+                held = value_bytes(kept)
+                session.values -= held
+                self.byte_count -= held
+                self.step_count -= len(kept.txn.results) if kept.txn else 0
+        self.byte_count -= len(sequences) * REPEAT_RECORD_BYTES
         self.record_count -= len(sequences)
 
     def _drop_below(self, session: Session, mark: int) -> None:
-        applied = session.applied
-        count = len(applied)
-        gone: Sequence[int] = ()
-        if (
-            0 < count <= _FEW
-            and max(applied) < mark
-            and not (session.values or session.shared or self.step_count)
-        ):
-            applied.clear()  # the usual case with one caller, or with many shards
-            self.byte_count -= count * REPEAT_RECORD_BYTES
-            self.record_count -= count
-        elif mark - session.mark <= count:
-            gone = list(filter(applied.__contains__, range(session.mark, mark)))
-        else:
-            gone = [sequence for sequence in applied if sequence < mark]
-        if gone:
-            self._drop(session, gone)
+        applied, gone = session.applied, []
+        for sequence in range(session.mark, mark) if mark - session.mark <= len(applied) else applied:
+            if sequence < mark and sequence in applied:
+                gone.append(sequence)  # noqa: PERF401 - a comprehension costs more than these few records
+        self._drop(session, gone)
         session.mark = mark
 
     def _drop_late(self, session: Session, stamp_ms: int) -> None:

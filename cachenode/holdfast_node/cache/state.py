@@ -106,7 +106,7 @@ class State:
     def apply(
         self,
         entry: bytes,
-        decoded: Sequence[Sequence[Op]] | None = None,
+        decoded: Entry | None = None,
         position: tuple[int, int] = (0, 0),
     ) -> list[Sequence[OpResult]]:
         """Applies one entry and returns the results of each run's operations, in order.
@@ -116,15 +116,14 @@ class State:
 
         Args:
             entry: its bytes.
-            decoded: the operations of each run, if this replica has decoded them before. Saves work and
-                changes nothing.
+            decoded: the same entry, if this replica has proposed it. Saves work and changes nothing.
             position: the entry's index and term, which a seal records.
 
         Raises:
             UnknownEntryError: nothing was applied.
         """
         sealed = self._seal_state.sealed
-        opened = commands.decode_entry(entry)
+        opened = decoded or commands.decode_entry(entry)
         if sealed is not None:
             return self._apply_frozen(opened, sealed, position)
         space, sessions = self._space, self._sessions
@@ -134,7 +133,7 @@ class State:
         sessions.forget_late(space.stamp_ms)
         first_change = 0 if self.on_changes is None else len(space.history.events)
         if opened.kind == commands.BATCH:
-            results = self._apply_batch(opened, decoded)
+            results = self._apply_batch(opened)
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
         elif opened.restored is not None:
@@ -150,7 +149,7 @@ class State:
         space.end_entry()
         return results
 
-    def _apply_batch(self, batch: Entry, decoded: Sequence[Sequence[Op]] | None) -> list[Sequence[OpResult]]:
+    def _apply_batch(self, batch: Entry) -> list[Sequence[OpResult]]:
         space = self._space
         victims = batch.victims
         if victims is not None:
@@ -158,8 +157,8 @@ class State:
             if victims.is_all:
                 space.evicts_left = 0
         results = []
-        for at, run in enumerate(batch.runs):
-            ops = decode_writes(run.operations, batch.units) if decoded is None else decoded[at]
+        for run in batch.runs:
+            ops = run.decoded or decode_writes(run.operations, batch.units)
             results.append(runs.apply(space, self._sessions, run, ops))
         if victims is not None and victims.after:
             eviction.evict_named(space, victims.after)

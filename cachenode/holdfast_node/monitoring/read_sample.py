@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 from zlib import crc32
 
-from holdfast_node.cache.op import COMPARE_AND_SET, DELETE, GET, INCREMENT, KEY_AT, PUT, TOUCH, Op, row_count
+from holdfast_node.cache.op import COMPARE_AND_SET, DELETE, GET, INCREMENT, PUT, TOUCH, Op, row_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import KEY_OVERHEAD_BYTES, MIB
 
@@ -197,7 +197,7 @@ def _sampled_rows(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, 
 def _reads(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iterator[_Use]:
     for op, result in zip(ops, results, strict=True):
         # The key of columns is empty, and has the fingerprint 0.
-        if crc32(op[KEY_AT]) % MODULUS >= threshold or not isinstance(result, OpResult):
+        if crc32(op.key) % MODULUS >= threshold or not isinstance(result, OpResult):
             continue
         if op.kind == GET:
             value = result.value
@@ -212,7 +212,7 @@ def _writes(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Ite
     """Deletes of ranges name no keys, and are left out."""
     for at, op in enumerate(ops):
         if (
-            crc32(op[KEY_AT]) % MODULUS >= threshold
+            crc32(op.key) % MODULUS >= threshold
             or not isinstance(result := results[at], OpResult)
             or result.error
         ):

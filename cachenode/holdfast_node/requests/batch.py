@@ -9,6 +9,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.token import Token
 from holdfast.units import Units
 from holdfast_raft.consensus.proposals import EntryTimes
+from msgspec import Struct
 
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.op import Op, row_count
@@ -90,7 +91,7 @@ class Batch:
         self.refuse([Op(sequence, 0, b"") for sequence in sequences], problem)
 
 
-class Settled:
+class Settled(Struct, eq=False):
     """The outcome of the writes of a batch in one shard, or a refusal before any shard.
 
     Attributes:
@@ -100,26 +101,14 @@ class Settled:
         times: None: it was refused immediately.
     """
 
-    __slots__ = ("applied_index", "at", "batch", "ops", "outcome", "owed", "shard", "times")
-
-    def __init__(
-        self,
-        batch: Any,
-        shard: Shard | None,
-        ops: Sequence[Op],
-        outcome: Outcomes | HoldfastError,
-        times: Times | None = None,
-        applied_index: int = 0,
-        owed: int = 0,
-    ) -> None:
-        self.batch = batch  # of its owner's subclass of Batch
-        self.shard = shard
-        self.ops = ops
-        self.outcome = outcome
-        self.applied_index = applied_index
-        self.owed = owed
-        self.at = 0
-        self.times = times
+    batch: Any  # of its owner's subclass of Batch
+    shard: Shard | None
+    ops: Sequence[Op]
+    outcome: Outcomes | HoldfastError
+    times: Times | None = None
+    applied_index: int = 0
+    owed: int = 0
+    at: int = 0
 
 
 Reply = Settled | Read

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
+from msgspec import Struct
 
 from holdfast_node import limits
 from holdfast_node.requests.caller import Caller, Clearance
@@ -65,7 +66,7 @@ class Stream(Protocol):
         """Sends a response. Waits while the client has no room for it."""
 
 
-class Metadata(NamedTuple):
+class Metadata(Struct, frozen=True):
     """The two headers that change what a request means, unchecked. None: it was not sent.
 
     Attributes:

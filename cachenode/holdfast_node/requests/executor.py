@@ -16,16 +16,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import cast
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Level
+from msgspec import Struct, field
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.estimates import answers_values, too_large
-from holdfast_node.cache.op import DELETE, LEVEL_AT, MIRROR_STEP, QUEUE_KINDS, RANGE_AT, Op
+from holdfast_node.cache.op import DELETE, MIRROR_STEP, QUEUE_KINDS, Op
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Settled, refusable
 from holdfast_node.requests.context import NodeContext
@@ -38,26 +39,22 @@ _SESSION = int(Level.SESSION)
 # The services that make these operations check the permissions for them.
 _OF_SERVICES = QUEUE_KINDS | {MIRROR_STEP}
 
-ReadOptions = tuple[Any, ...]
-"""Level, bound_ms and or_linearizable: a slice of an Op, which is the cheapest way to get them."""
+ReadGroup = tuple[Shard, int, int, bool, bool]
+"""What reads must share to be served together: shard, level, bound_ms, or_linearizable, and whether they
+follow a write of their batch."""
 
 
-class _ShardWrites:
+class _ShardWrites(Struct):
     """The writes of a batch for one shard, encoded (`data`) and decoded (`ops`)."""
 
-    __slots__ = ("_keys", "_seen", "_spans", "data", "ops")
-    _keys: set[bytes]
-    _spans: list[KeyRange]
-
-    def __init__(self, data: bytes, op: Op) -> None:
-        self.data = [data]
-        self.ops = [op]
-        self._seen = 0  # how many writes are in `_keys` and `_spans`
+    data: list[bytes]
+    ops: list[Op]
+    _seen: int = 0  # how many writes are in `_keys` and `_spans`
+    _keys: set[bytes] = field(default_factory=set)
+    _spans: list[KeyRange] = field(default_factory=list)
 
     def affect(self, read: Op) -> bool:
         """Whether the writes so far may change the result of this read."""
-        if not self._seen:
-            self._keys, self._spans = set(), []
         for write in self.ops[self._seen :]:
             if write.range is not None:
                 self._spans.append(write.range)
@@ -87,7 +84,7 @@ class Executor:
             batch.refuse(refusable(data, decoded), refusal.with_traceback(None))
             return
         writes: dict[Shard, _ShardWrites] = {}
-        reads: defaultdict[tuple[Shard, ReadOptions, bool], list[Op]] = defaultdict(list)
+        reads: defaultdict[ReadGroup, list[Op]] = defaultdict(list)
         shards = self._context.routing.locate_each(batch.namespace, ops)
         for encoded, op, shard in zip(data, ops, shards, strict=True):
             if op.range is not None and (problem := self._range_refusal(batch, op, shard)):
@@ -96,12 +93,12 @@ class Executor:
                 batch.refuse((op,), shard)
             elif op.level:  # only reads have one
                 follows_write = shard in writes and writes[shard].affect(op)
-                reads[shard, op[LEVEL_AT:RANGE_AT], follows_write].append(op)
+                reads[shard, op.level, op.bound_ms, op.or_linearizable, follows_write].append(op)
             elif shard in writes:
                 writes[shard].data.append(encoded)
                 writes[shard].ops.append(op)
             else:
-                writes[shard] = _ShardWrites(encoded, op)
+                writes[shard] = _ShardWrites([encoded], [op])
         self._start(batch, writes, reads)
 
     def _accepted(
@@ -149,7 +146,7 @@ class Executor:
         self,
         batch: Batch,
         writes: dict[Shard, _ShardWrites],
-        reads: dict[tuple[Shard, ReadOptions, bool], list[Op]],
+        reads: dict[ReadGroup, list[Op]],
     ) -> None:
         """The keys of earlier pieces are not kept, so a read waits for all their writes in its shard."""
         earlier = batch.earlier or {}
@@ -161,7 +158,7 @@ class Executor:
         if batch.earlier is not None:
             batch.earlier = latest
         now = self._context.now()
-        for (shard, (level, bound_ms, or_linearizable), follows_write), ops in reads.items():
+        for (shard, level, bound_ms, or_linearizable, follows_write), ops in reads.items():
             read = Read(batch, shard, ops, _LEVELS[level], batch.deadline, batch.reply)
             if level == _SESSION:
                 token = batch.decoded_token(self._context) if batch.token else None

@@ -22,7 +22,6 @@ import copy
 import logging
 import random
 from collections import defaultdict
-from dataclasses import replace
 from functools import partial
 from typing import Final, Never
 
@@ -32,6 +31,7 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import restamped
@@ -131,7 +131,7 @@ class Gateway:
         """Gives a new request its identity, and decodes it. Raises HoldfastError."""
         context, asked = self._context, request.asked
         is_stamped_here = not asked.session or asked.session.startswith(IDEMPOTENT)
-        if is_stamped_here and not asked.get_fields and asked.operation.WhichOneof("kind") not in _READS:
+        if is_stamped_here and not asked.template and asked.operation.WhichOneof("kind") not in _READS:
             asked.operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
         sequence = asked.operation.sequence if asked.session else next(self.session.sequences)
         try:

@@ -132,6 +132,18 @@ def _bad_token(message: str) -> HoldfastError:
 # ---- operations -------------------------------------------------------------------
 
 
+def too_large(operation: pb.Operation) -> HoldfastError:
+    """Names the field that makes an operation too large; the decoder only reports the total size."""
+    kind: str = operation.WhichOneof("kind") or ""
+    part: Any = getattr(operation, kind)
+    field, size, most = kind, part.ByteSize(), limits.OPERATION_BYTES_MAX
+    if len(operation.key) > limits.KEY_BYTES_MAX:
+        field, size, most = "key", len(operation.key), limits.KEY_BYTES_MAX
+    elif kind in {"put", "compare_and_set"}:
+        field, size, most = f"{kind}.value", len(part.value), limits.VALUE_BYTES_MAX
+    return invalid(field, f"may have {most} bytes, this one has {size}")
+
+
 def say_places(operation: pb.Operation, units: Units | None) -> None:
     """Makes a unary scan or delete cover all places of a hashed namespace, unless it names some."""
     if units is None:

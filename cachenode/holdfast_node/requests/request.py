@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
+from msgspec import Struct
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, get_of
-from holdfast_node.cache.encoding.plain import get_fields
+from holdfast_node.cache.encoding.plain import get_template
 from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.quotas.tenants.queue import Piece
@@ -31,10 +32,11 @@ from holdfast_node.tracing import slow
 BATCH_OPERATIONS_MAX: Final = 256
 BATCH_BYTES: Final = limits.MIB
 _CACHED_BYTES_MAX: Final = 512
+_NOT_YET: Any = None
+"""The default of a field that is always set before it is read."""
 
 
-@dataclass(slots=True, eq=False)
-class Asked:
+class Asked(Struct, eq=False):
     """What a unary call, or an operation of a forwarded frame, asks for.
 
     Attributes:
@@ -45,7 +47,7 @@ class Asked:
         is_row: it is one of many in its call, whose handler counts the memory of the results.
         encoded: the operation as a session's frame had it. It is sent unchanged, and so is its error.
         run: the writes of its key with which it must stay in order.
-        get_fields: the decoded options of `for_gets`; empty if they are invalid.
+        template: the decoded options of `for_gets`, or what is wrong with them.
     """
 
     namespace: str
@@ -56,7 +58,7 @@ class Asked:
     is_row: bool = False
     encoded: bytes = b""
     run: WriteRun[Request, RequestBatch] | None = None
-    get_fields: tuple[object, ...] | None = None
+    template: Op | DecodeError | None = None
 
 
 def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> Asked:
@@ -72,17 +74,16 @@ def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = 
 def _for_gets(namespace: str, options: bytes, is_row: bool) -> Asked:
     get = pb.Get.FromString(options)
     try:
-        fields = get_fields(get)
-    except DecodeError:  # the gateway reports it, after it has checked the caller
-        fields = ()
-    return Asked(namespace, pb.Operation(get=get), is_row=is_row, get_fields=fields)
+        template: Op | DecodeError = get_template(get)
+    except DecodeError as problem:  # the gateway reports it, after it has checked the caller
+        template = problem.with_traceback(None)
+    return Asked(namespace, pb.Operation(get=get), is_row=is_row, template=template)
 
 
 _for_frequent_gets = lru_cache(maxsize=256)(_for_gets)
 
 
-@dataclass(slots=True)
-class Answered:
+class Answered(Struct):
     """A success. raw: an OpResult only for one of the VALUE_KINDS that this node has served itself."""
 
     origin: Origin
@@ -127,7 +128,7 @@ class Cohort:
         self._expire(self)
 
 
-class Request:
+class Request(Struct, eq=False):
     """One operation, through all its attempts.
 
     Attributes:
@@ -140,48 +141,46 @@ class Request:
         refused_by: the replica that has refused its latest attempt.
     """
 
-    __slots__ = (
-        "asked", "attempt_count", "attempts", "batch", "call", "cohort", "data", "done", "entry", "hint",
-        "is_over", "is_write", "key", "moved_to", "op", "piece", "refused_by", "restamps", "size_bytes",
-        "tried", "units",
-    )  # fmt: skip
-    op: Op
-    units: Units | None
-    entry: MapEntry
-    cohort: Cohort
-    size_bytes: int
-
-    def __init__(self, asked: Asked, call: Call, done: Done, key: bytes = b"") -> None:
-        self.asked = asked
-        self.call = call
-        self.done = done
-        self.key = key
-        self.data = b""
-        self.is_write = self.is_over = False
-        self.piece: Piece | None = None
-        self.attempts: Attempts | None = None
-        self.tried: tuple[str, ...] = ()  # addresses, in this round
-        self.hint = ""  # the address to ask next
-        self.moved_to: MapEntry | None = None  # the newer shard that a refusal named
-        self.refused_by: Origin | None = None
-        self.batch: RequestBatch | None = None
-        self.restamps = self.attempt_count = 0
+    asked: Asked
+    call: Call
+    done: Done
+    key: bytes = b""
+    data: bytes = b""
+    op: Op = _NOT_YET
+    units: Units | None = None
+    size_bytes: int = 0
+    is_write: bool = False
+    is_over: bool = False
+    cohort: Cohort = _NOT_YET
+    piece: Piece | None = None
+    entry: MapEntry = _NOT_YET
+    batch: RequestBatch | None = None
+    attempts: Attempts | None = None
+    tried: tuple[str, ...] = ()  # addresses, in this round
+    hint: str = ""  # the address to ask next
+    moved_to: MapEntry | None = None  # the newer shard that a refusal named
+    refused_by: Origin | None = None
+    restamps: int = 0
+    attempt_count: int = 0
 
     def decode(self, sequence: int, units: Units | None) -> None:
         """Sets `data`, `op` and `units`. Raises HoldfastError."""
         asked, self.units = self.asked, units
-        if asked.get_fields is not None:
+        if (template := asked.template) is not None:
+            if not isinstance(template, Op):
+                raise messages.refusal_of(template)
             try:
-                self.op = get_of(sequence, self.key, asked.get_fields, units)
-                if not asked.get_fields:
-                    get_fields(asked.operation.get)  # raises what is wrong with them
+                self.op = get_of(sequence, self.key, template, units)
             except DecodeError as problem:
                 raise messages.refusal_of(problem) from None
             return
         if not asked.encoded:
             asked.operation.sequence = sequence
-            messages.say_places(asked.operation, units)
+            if not asked.operation.key:
+                messages.say_places(asked.operation, units)
         self.data = asked.encoded or asked.operation.SerializeToString()
+        if len(self.data) > limits.OPERATION_BYTES_MAX:
+            raise messages.too_large(asked.operation)
         op = decode(self.data, units)
         if not isinstance(op, Op):
             raise messages.refusal_of(op)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from holdfast.token import TokenEntry
+from msgspec import Struct
 
 Span = tuple[bytes, bytes]
 
 
-@dataclass(slots=True, unsafe_hash=True)  # never changed; a frozen one takes four times as long to create
-class Origin:
+class Origin(Struct, frozen=True, gc=False):
     """The replica and the state that some results come from. The fields are those of holdfast.v1.Answers.
 
     Attributes:

@@ -42,6 +42,8 @@ from holdfast.token import Token
 from holdfast.types import Level
 from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
+from msgspec import Struct
+from msgspec.structs import replace
 
 from holdfast_node.cache.op import GET, PAGED_KINDS, Op
 from holdfast_node.cache.operations import found
@@ -87,7 +89,7 @@ class PrecedingWrites(Protocol):
     def when_settled(self, act: Callable[[], None]) -> None: ...
 
 
-class Read:
+class Read(Struct, eq=False):
     """The reads of one batch at one shard and level. They wait, and then they are ready or refused.
 
     Attributes:
@@ -100,66 +102,31 @@ class Read:
         age_ms, age_checked_at: of a BOUNDED read: the latest check of the state's age.
     """
 
-    __slots__ = (
-        "_owner",
-        "after",
-        "age_checked_at",
-        "age_ms",
-        "at",
-        "batch",
-        "bound_ms",
-        "by_lease",
-        "deadline",
-        "ends_at",
-        "large",
-        "level",
-        "on_settled",
-        "ops",
-        "outcome",
-        "settled_at",
-        "shard",
-        "started_at",
-        "token",
-    )  # fmt: skip
-    _owner: Reads
-    age_ms: int
-    age_checked_at: float
-    bound_ms: int
-    started_at: float
-
-    def __init__(
-        self, batch: Any, shard: Any, ops: list[Op], level: Level, deadline: float,
-        on_settled: Callable[[Read], None],
-    ) -> None:  # fmt: skip
-        self.batch = batch
-        self.shard = shard
-        self.ops = ops
-        self.level = level
-        self.deadline = self.ends_at = deadline
-        self.on_settled = on_settled
-        self.token: Token | None = None
-        self.after: PrecedingWrites | None = None
-        self.outcome: HoldfastError | None = None
-        self.settled_at: float | None = None
-        self.at = self.large = 0
-        self.by_lease = False
+    batch: Any
+    shard: Any
+    ops: list[Op]
+    level: Level
+    ends_at: float
+    on_settled: Callable[[Read], None]
+    token: Token | None = None
+    after: PrecedingWrites | None = None
+    outcome: HoldfastError | None = None
+    started_at: float = 0.0
+    deadline: float = 0.0
+    settled_at: float | None = None
+    at: int = 0
+    large: int = 0
+    by_lease: bool = False
+    bound_ms: int = 0
+    age_ms: int = 0
+    age_checked_at: float = 0.0
 
     def done(self, index: int | RaftError, /) -> None:
         """Its read round has ended, with the index that must be applied or with a failure."""
-        owner, until, self.deadline = self._owner, self.deadline, self.ends_at
-        if not isinstance(index, int):
-            owner._fail(self, until, index)
-            return
-        owner._circuit.open_since = None  # a majority has just answered
-        if owner._group.applied_index < index:
-            owner._wait_for(index, self, until)
-        elif owner._shard.state.buckets.deadlines.count:
-            owner._wait_for_expiry(self, until)
-        else:
-            owner._ready(self)
+        self.shard.reads.end_round(self, index)
 
     def late(self) -> None:
-        self._owner.refuse(self, deadline_passed("the read could be served"))
+        self.shard.reads.refuse(self, deadline_passed("the read could be served"))
 
 
 Taken = tuple[list[Op], Results, Origin, int | None]
@@ -190,7 +157,7 @@ class Reads:
     def start(self, read: Read, bound_ms: int, or_linearizable: bool, now: float) -> None:
         """Lets the read wait for a state that is fresh enough. It may be settled before this returns."""
         shard, group = self._shard, self._group
-        read._owner, read.started_at, read.bound_ms = self, now, bound_ms
+        read.deadline, read.started_at, read.bound_ms = read.ends_at, now, bound_ms
         if read.ops:
             shard.count_load(read.ops, shard.hot_reads, now)
         if group.stopped:
@@ -202,7 +169,7 @@ class Reads:
             if group.is_leader and group.has_lease():
                 read.by_lease = True
                 self.lease_reads += 1
-                read.done(group.applied_index)
+                self.end_round(read, group.applied_index)
             elif group.is_leader or group.leader == shard.node:
                 group.join_round(read)
             elif group.keeps_up() if read.ops else group.has_quorum():
@@ -262,6 +229,20 @@ class Reads:
             self._ready(read)
 
     # ---- waiting ------------------------------------------------------------
+
+    def end_round(self, read: Read, index: int | RaftError) -> None:
+        """Continues a linearizable read, once the index that must be applied is known."""
+        until, read.deadline = read.deadline, read.ends_at
+        if not isinstance(index, int):
+            self._fail(read, until, index)
+            return
+        self._circuit.open_since = None  # a majority has just answered
+        if self._group.applied_index < index:
+            self._wait_for(index, read, until)
+        elif self._shard.state.buckets.deadlines.count:
+            self._wait_for_expiry(read, until)
+        else:
+            self._ready(read)
 
     def _wait_for(self, index: int, read: Read, until: float, since: float | None = None) -> None:
         def applied(problem: RaftError | None) -> None:
@@ -474,10 +455,10 @@ class Reads:
             if op.kind in PAGED_KINDS and op.range is not None and (not op.range.end or op.range.end > end):
                 result = results[i]
                 if isinstance(result, OpResult) and result.page is not None and not result.page.next:
-                    results[i] = result._replace(page=result.page._replace(next=end))
+                    results[i] = replace(result, page=result.page._replace(next=end))
                 elif isinstance(result, OpResult) and (page := result.changes) is not None:
                     span = page.span.intersect(self._entry.range)
-                    results[i] = result._replace(changes=page._replace(span=span))
+                    results[i] = replace(result, changes=page._replace(span=span))
 
     def _refuse_superseded(self, ops: list[Op], token: Token, results: Results) -> None:
         """Refuses keys that the session has read or written in a later group: that group has newer values."""

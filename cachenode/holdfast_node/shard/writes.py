@@ -31,26 +31,23 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import compress, repeat
-from operator import itemgetter
-from typing import NamedTuple
 
 from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.consensus.proposals import Applied, EntryTimes
 from holdfast_raft.errors import RaftError
+from msgspec import Struct
+from msgspec.structs import replace
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.commands import Run, encode_batch
+from holdfast_node.cache.encoding.commands import BATCH, Entry, Run, encode_batch
 from holdfast_node.cache.op import (
     CONFIRM,
     DELETE,
     GET,
-    KIND_AT,
-    MIRROR_STEP,
     PUT_MANY,
     TOUCH,
-    TXN,
     Confirm,
     Op,
 )
@@ -91,8 +88,6 @@ WAIT_SHARE = 0.5
 PACK_KEYS_MAX = 128
 # Bytes of an entry's header, and of each run's, in addition to the operations.
 RUN_BYTES = 48
-# Kinds of operations that may touch more than one key.
-_HEAVY = frozenset((DELETE, TXN, PUT_MANY, CONFIRM, MIRROR_STEP))
 
 assert PACK_KEYS_MAX <= limits.ENTRY_KEYS_MAX, "packing keeps the bound of an entry"
 assert QUEUE_BYTES_MAX >= 4 * limits.FRAME_BYTES_MAX, "the queue must hold several of the largest frames"
@@ -102,8 +97,6 @@ Outcomes = Sequence[OpResult | HoldfastError]
 WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
-_kind_of = itemgetter(KIND_AT)
-_new = tuple.__new__  # the constructor of a named tuple takes three times as long
 _ADDS_NOTHING = (DELETE, TOUCH, GET, CONFIRM)
 
 
@@ -134,12 +127,12 @@ class Write:
         self.deadline = deadline
         self.done = done
         self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
-        # The number of keys that applying it may touch. Most frames have single-key operations only, and then
-        # this is their count: it saves a call of `weight` for each operation.
-        kinds = set(map(_kind_of, ops))
-        self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
-        # The feature level that its entries need.
-        self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
+        self.weight = 0  # the number of keys that applying it may touch
+        self.level = ACCESS_LEVEL if author else 0  # the feature level that its entries need
+        for op in ops:
+            self.weight += 1 if op.key else op.weight()
+            if op.kind == PUT_MANY:
+                self.level = COLUMNS_LEVEL
         self.is_admitted = False  # it waits for neither a slice nor memory
         self.is_held = False  # it was found unable to pass a frame that does
         self.proposed = 0  # how many operations
@@ -172,7 +165,7 @@ class Write:
         self._owner.overdue(self)
 
 
-class _Part(NamedTuple):
+class _Part(Struct):
     """The operations of a frame that one entry holds: ops[start:end]."""
 
     write: Write
@@ -342,7 +335,7 @@ class Writes:
                 break
             self._take_first()
             write.proposed = len(write.ops)
-            parts.append(_new(_Part, (write, 0, write.proposed)))
+            parts.append(_Part(write, 0, write.proposed))
         return parts
 
     def _skip_first(self, no_disk: HoldfastError | None, now: float) -> None:
@@ -435,13 +428,15 @@ class Writes:
         self.queue_operations -= len(write.ops)
 
     def _propose(self, parts: list[_Part]) -> None:
-        runs: list[Run] = []
+        runs = []
         decoded: list[Sequence[Op]] = []
         deadline, has_columns = 0.0, False
-        for write, start, end in parts:
-            run = (write.session, write.answered_below, write.op_bytes[start:end], write.author)
-            runs.append(_new(Run, run))
-            decoded.append(write.ops[start:end])
+        for part in parts:
+            write, start, end = part.write, part.start, part.end
+            decoded.append(ops := write.ops[start:end])
+            runs.append(
+                Run(write.session, write.answered_below, write.op_bytes[start:end], write.author, ops)
+            )
             write.entries_under_way += 1
             deadline = max(deadline, write.deadline)
             has_columns |= write.level == COLUMNS_LEVEL
@@ -450,9 +445,10 @@ class Writes:
         stamp_ms = self._tasks.estimated_ms()
         victims, done = self._tasks.eviction.with_victims(decoded, partial(self._proposed, number, parts))
         data = encode_batch(stamp_ms, runs, self._entry.units, has_columns=has_columns, victims=victims)
-        self._latest_times = self._group.propose(data, decoded, deadline, done)
-        for write, _, _ in parts:
-            write.times, write.behind = self._latest_times, self._held_by
+        entry = Entry(BATCH, stamp_ms, runs, self._entry.units, victims)
+        self._latest_times = self._group.propose(data, entry, deadline, done)
+        for part in parts:
+            part.write.times, part.write.behind = self._latest_times, self._held_by
 
     def _proposed(self, number: int, parts: list[_Part], outcome: Applied | RaftError) -> None:
         """Hands the outcome of an entry to each frame that has a part in it."""
@@ -486,7 +482,7 @@ class Writes:
         """The result with the true cause of a refusal, which lies outside the state."""
         if result.many is not None and result.many.errors:
             errors = tuple(map(self._explained, result.many.errors))
-            return result._replace(many=result.many._replace(errors=errors))
+            return replace(result, many=result.many._replace(errors=errors))
         if not result.error:
             return result
         bound = self._shard.memory_bound

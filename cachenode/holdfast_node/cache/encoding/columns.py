@@ -19,12 +19,7 @@ from holdfast_node.cache.bounds import (
     checked_value,
     key_problem,
 )
-from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op, defaults
-
-# Built by position. The constructors fill all defaults, at three times the cost.
-_new = tuple.__new__
-_BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("range", "many")
-_AFTER_NOT_AFTER = defaults("check", "many")
+from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
@@ -32,9 +27,18 @@ def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units
     part = message.get_many
     places, get = _places("get_many", message, part, units), part.get
     check_known("get_many.get", get)
-    how = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
-    many = _new(Columns, (places, (), (), (), (), ()))
-    return _new(Op, (sequence, GET_MANY, b"", *_BEFORE_LEVEL, *how, *_AFTER_LEVEL, many))
+    level, bound_ms, or_linearizable = checked_level(
+        "get_many.get.", get.level, get.bound_ms, get.or_linearizable
+    )
+    return Op(
+        sequence,
+        GET_MANY,
+        b"",
+        level=level,
+        bound_ms=bound_ms,
+        or_linearizable=or_linearizable,
+        many=Columns(places),
+    )
 
 
 def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
@@ -56,8 +60,9 @@ def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units
     for ttl_ms in ttls and dict.fromkeys(ttls):
         checked_ttl("put_many.ttl_ms", ttl_ms)
     checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
-    many = _new(Columns, (places, sequences, not_afters, checks, values, ttls))
-    return _new(Op, (sequence, PUT_MANY, b"", latest, *_AFTER_NOT_AFTER, many))
+    return Op(
+        sequence, PUT_MANY, b"", latest, many=Columns(places, sequences, not_afters, checks, values, ttls)
+    )
 
 
 def _places(

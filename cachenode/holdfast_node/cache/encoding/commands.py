@@ -22,12 +22,11 @@ from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.varints import varint
 from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import types_pb2
+from msgspec import Struct
 
 from holdfast_node import feature_levels, limits
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
-from holdfast_node.cache.op import (
-    INT64_MAX,
-)
+from holdfast_node.cache.op import INT64_MAX, Op
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target
 from holdfast_node.v1 import command_pb2 as stored
@@ -55,13 +54,19 @@ class UnknownEntryError(ValueError):
     """This program does not know the entry's kind, version or content. The replica must stop."""
 
 
-class Run(NamedTuple):
-    """The operations of one frame in a batch. Session b'': retried writes are not recognised."""
+class Run(Struct, frozen=True):
+    """The operations of one frame in a batch.
+
+    Attributes:
+        session: if it is empty, retried writes are not recognised.
+        decoded: the same operations, on the leader that has proposed them.
+    """
 
     session: bytes
     answered_below: int
     operations: Sequence[bytes]
     author: str = ""
+    decoded: Sequence[Op] | None = None
 
 
 class Victims(NamedTuple):
@@ -96,7 +101,7 @@ class RestoredKeys(NamedTuple):
         return self
 
 
-class Entry(NamedTuple):
+class Entry(Struct, frozen=True):
     """One decoded entry. Only the fields of its kind are set."""
 
     kind: int
@@ -113,36 +118,31 @@ class Entry(NamedTuple):
     restored: RestoredKeys | None = None
 
 
-# Batches are built by position. The constructors fill all defaults, at twice the cost.
-_new = tuple.__new__
-_AFTER_VICTIMS = tuple(Entry(BATCH, 0))[5:]
-
-
 # ---- entries -----------------------------------------------------------------------------------------
 
 
 def encode_batch(
     stamp_ms: int,
-    runs: Iterable[tuple[bytes, int, Sequence[bytes], str]],
+    runs: Iterable[Run],
     units: Units | None = None,
     *,
     has_columns: bool = False,
     victims: Victims | None = None,
 ) -> bytes:
-    """An entry of client operations, as they were received. runs: as `Run`. units: of a hashed namespace."""
+    """An entry of client operations, as they were received. units: of a hashed namespace."""
     version = VERSION if units is None else PLACED_VERSION
     fields: list[bytes] = []
     # Joining the bytes takes a third of the time of protobuf's objects. The comments name the tags.
-    for session, answered_below, operations, author in runs:
-        run = [b"\x0a", varint(len(session)), session] if session else []  # Run.session
-        if answered_below:
-            run += (b"\x10", varint(answered_below))
-        for data in operations:
-            run += (b"\x1a", varint(len(data)), data)  # Run.operations
-        if author:
+    for run in runs:
+        parts = [b"\x0a", varint(len(run.session)), run.session] if run.session else []  # Run.session
+        if run.answered_below:
+            parts += (b"\x10", varint(run.answered_below))
+        for data in run.operations:
+            parts += (b"\x1a", varint(len(data)), data)  # Run.operations
+        if run.author:
             version = AUTHORED_VERSION
-            run.append(stored.Run(author=author).SerializeToString())
-        content = b"".join(run)
+            parts.append(stored.Run(author=run.author).SerializeToString())
+        content = b"".join(parts)
         fields += (b"\x0a", varint(len(content)), content)  # Batch.runs
     if units is not None:
         fields.append(_units_field(units))
@@ -331,7 +331,7 @@ def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
     batch = stored.Batch.FromString(payload)
     has_authors = version >= AUTHORED_VERSION
     runs = [
-        _new(Run, (run.session, run.answered_below, run.operations[:], run.author if has_authors else ""))
+        Run(run.session, run.answered_below, run.operations[:], run.author if has_authors else "")
         for run in batch.runs[:]  # protobuf's lists are slow to iterate
     ]
     is_placed = version == PLACED_VERSION or (has_authors and batch.HasField("units"))
@@ -340,7 +340,7 @@ def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
     if version >= VICTIMS_VERSION:
         message = batch.victims
         victims = Victims(message.before[:], message.after[:], message.is_all)
-    return _new(Entry, (BATCH, stamp_ms, runs, units, victims, *_AFTER_VICTIMS))
+    return Entry(BATCH, stamp_ms, runs, units, victims)
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:

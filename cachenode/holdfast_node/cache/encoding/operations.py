@@ -27,6 +27,7 @@ from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.units import EVERYWHERE, Units
 from holdfast.v1 import cache_pb2 as pb
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import (
@@ -39,7 +40,7 @@ from holdfast_node.cache.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.encoding.plain import decode_plain, get_fields
+from holdfast_node.cache.encoding.plain import decode_plain, get_template
 from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
@@ -54,7 +55,6 @@ from holdfast_node.cache.op import (
     INT64_MIN,
     MIRROR_STEP,
     NO_REVISION,
-    NOT_AFTER_AT,
     PRESENT,
     PUT,
     REMOVAL,
@@ -62,20 +62,15 @@ from holdfast_node.cache.op import (
     TAKE,
     TOUCH,
     TXN,
-    VALUE_AT,
     Compare,
     Confirm,
     Op,
     Sum,
     Take,
     Transaction,
-    defaults,
 )
 
 _parse = pb.Operation.FromString
-# The most frequent operations are built by position.
-_new = tuple.__new__
-_AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
 _READ_IN_LOG = DecodeError("kind", "reads do not go through the log")
 _NOT_AFTER_TAG = b"\x18"
 TEXT_FIELDS: tuple[Literal["key_text", "value_text", "prefix_text", "txn_text"], ...] = (
@@ -132,25 +127,21 @@ def _parse_or_error(data: bytes, units: Units | None) -> Op | DecodeError:
         return problem
 
 
-def get_of(sequence: int, key: bytes, fields: tuple[object, ...], units: Units | None) -> Op:
-    """Returns the get of a key, given the `get_fields` that it shares with others. Raises DecodeError."""
-    first = sequence, GET, _place("key", key, units)
-    return _new(Op, first + fields)
+def get_of(sequence: int, key: bytes, template: Op, units: Units | None) -> Op:
+    """Returns the get of a key, with the options of a `get_template`. Raises DecodeError."""
+    return replace(template, sequence=sequence, key=_place("key", key, units))
 
 
 def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, Op]:
     """Changes the not_after of a decoded write. Returns its new bytes, and what they decode to."""
     message.not_after_ms = not_after_ms
     data = message.SerializeToString()
-    changed = not_after_ms, zlib.crc32(data)
-    return data, _new(Op, op[:NOT_AFTER_AT] + changed + op[VALUE_AT:])
+    return data, replace(op, not_after=not_after_ms, check=zlib.crc32(data))
 
 
-def as_idempotent(op: Op, data: bytes, until: int) -> Op:
-    """A write with an idempotency key as it is compared and recorded. until: the end of its record."""
-    # Its not_after differs in each attempt, so the checksum leaves that out.
-    changed = until, zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
-    return _new(Op, op[:NOT_AFTER_AT] + changed + op[VALUE_AT:])
+def idempotent_check(op: Op, data: bytes) -> int:
+    """The `check` of a write with an idempotency key. It omits not_after, which differs in each attempt."""
+    return zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
 
 
 def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
@@ -229,7 +220,7 @@ def _decode_get(sequence: int, message: pb.Operation, _: bytes, units: Units | N
     key = _place("key", message.key, units)
     if message.not_after_ms:
         raise DecodeError("not_after_ms", "is for writes only")
-    return _new(Op, (sequence, GET, key, *get_fields(message.get)))
+    return replace(get_template(message.get), sequence=sequence, key=key)
 
 
 def _decode_put(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
@@ -302,12 +293,12 @@ def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, u
     check_known("compare_and_set", part)
     value = checked_value("compare_and_set.value", part.value)
     ttl_ms = checked_ttl("compare_and_set.ttl_ms", part.ttl_ms)
-    head = sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision
-    if not part.ends_with_revision:
-        return _new(Op, head + _AFTER_REVISION)
-    if len(value) < REVISION_BYTES:
+    if part.ends_with_revision and len(value) < REVISION_BYTES:
         raise DecodeError("compare_and_set.value", f"needs {REVISION_BYTES} bytes for ends_with_revision")
-    return _new(Op, head + _ENDS_WITH_REVISION)
+    return Op(
+        sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision,
+        ends_with_revision=part.ends_with_revision,
+    )  # fmt: skip
 
 
 def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:

@@ -17,9 +17,10 @@ from zlib import crc32
 from google.protobuf.message import DecodeError as WireError
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
+from msgspec.structs import replace
 
 from holdfast_node.cache.bounds import DecodeError, check_known, checked_level
-from holdfast_node.cache.op import GET, PUT, Op, defaults
+from holdfast_node.cache.op import GET, PUT, Op
 from holdfast_node.limits import KEY_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX
 
 _NUMBER: Final = rb"([\x80-\xff]{0,8}[\x01-\x7f])"  # 1 to 2^63 - 1
@@ -31,8 +32,6 @@ _match_before_key = re.compile(rb"\x08" + _NUMBER + rb"\x12" + _SIZE).match
 _match_before_value = re.compile(rb"\x18" + _NUMBER + rb"\x4a" + _SIZE + rb"\x0a" + _SIZE).match
 _match_ttl = re.compile(rb"\x10" + _NUMBER).fullmatch
 
-_new = tuple.__new__  # the constructor of a named tuple takes three times as long
-_AFTER_TTL: Final = defaults("if_revision")
 _FREQUENT_MAX: Final = 2048
 _GET_TAG: Final = 0x42  # of Operation.get
 _GET_BYTES_MAX: Final = 16
@@ -63,39 +62,35 @@ def decode_plain(data: bytes, units: Units | None) -> Op | None:
     key_end = key_at + _frequent[key_size]
     if key_end - key_at > KEY_BYTES_MAX:
         return None
-    if 0 < size - key_end <= _GET_BYTES_MAX and data[key_end] == _GET_TAG:
-        kind, fields = GET, _get_fields(data[key_end:])
-    else:
-        kind, fields = PUT, _put_fields(data, key_end)
-    if fields is None:
-        return None
     sequence = 0
     for byte in encoded_sequence[::-1]:
         sequence = sequence << 7 | byte & 127
-    key = data[key_at:key_end]
-    first = sequence, kind, key if units is None else units.placed(key)
-    return _new(Op, first + fields)
+    key = data[key_at:key_end] if units is None else units.placed(data[key_at:key_end])
+    if 0 < size - key_end <= _GET_BYTES_MAX and data[key_end] == _GET_TAG:
+        template = _decode_template(data[key_end:])
+        return template and replace(template, sequence=sequence, key=key)
+    return _decode_put(sequence, key, data, key_end)
 
 
-def get_fields(get: pb.Get) -> tuple[object, ...]:
-    """Returns the fields of an Op after its key. Raises DecodeError."""
+def get_template(get: pb.Get) -> Op:
+    """Returns a get with these options, without sequence and key. Raises DecodeError."""
     check_known("get", get)
     level, bound_ms, or_linearizable = checked_level("get.", get.level, get.bound_ms, get.or_linearizable)
-    return defaults("not_after", level=level, bound_ms=bound_ms, or_linearizable=or_linearizable)
+    return Op(0, GET, b"", level=level, bound_ms=bound_ms, or_linearizable=or_linearizable)
 
 
 @lru_cache(maxsize=256)
-def _get_fields(encoded: bytes) -> tuple[object, ...] | None:
-    """As `get_fields`, if the bytes are exactly one valid field Operation.get."""
+def _decode_template(encoded: bytes) -> Op | None:
+    """As `get_template`, if the bytes are exactly one valid field Operation.get."""
     try:
         is_whole = encoded[1:2] == bytes([max(0, len(encoded) - 2)])
-        return get_fields(pb.Get.FromString(encoded[2:])) if is_whole else None
+        return get_template(pb.Get.FromString(encoded[2:])) if is_whole else None
     except (WireError, DecodeError):
         return None
 
 
-def _put_fields(data: bytes, key_end: int) -> tuple[object, ...] | None:
-    """Returns the fields of an Op after its key, if the bytes after the key are those of a plain put."""
+def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
+    """Returns the operation, if the bytes after the key are those of a plain put."""
     if (put := _match_before_value(data, key_end)) is None:
         return None
     not_after, put_size, value_size = put.groups()
@@ -108,5 +103,4 @@ def _put_fields(data: bytes, key_end: int) -> tuple[object, ...] | None:
         ttl = _match_ttl(data, value_end)
         if ttl is None or not TTL_MS_MIN <= (ttl_ms := _frequent[ttl[1]]) <= TTL_MS_MAX:
             return None
-    fields = _frequent[not_after], crc32(data), data[value_at:value_end], ttl_ms
-    return fields + _AFTER_TTL
+    return Op(sequence, PUT, key, _frequent[not_after], crc32(data), data[value_at:value_end], ttl_ms)

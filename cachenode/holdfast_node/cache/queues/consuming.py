@@ -19,6 +19,7 @@ from holdfast._shared.consumers import LEASE_LOST, READER
 from holdfast._shared.retry import UNSTORED
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
+from msgspec.structs import replace
 
 from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
@@ -239,7 +240,7 @@ def _queue_by_meaning(
     removed = [key for key, meaning in meanings.items() if meaning == REMOVAL]
     if removed and not has_revision:  # an absent key has no event, but its removal needs a revision
         space.revision += 1
-        result = result._replace(revision=space.revision)
+        result = replace(result, revision=space.revision)
     changes = space.unqueued_changes()
     uncached = [each for each in changes if each[0] != PUT_EVENT or meanings.get(each[1]) != CACHED]
     for queue in space.queues.values():

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from holdfast._shared.retry import NOT_YET
 from holdfast.errors import Reason
+from msgspec.structs import replace
 
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, REMOVAL, TOUCH, Op
@@ -54,7 +55,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         value = record[HEADER_BYTES:] if record else next(iter(values), None)
         if (start := step.sum.initial if value is None else integer_of(value)) is None:
             return (op, []) if record else _NO_NUMBER  # the increment itself refuses such a record
-        changed[at] = step._replace(sum=step.sum._replace(initial=start))
+        changed[at] = replace(step, sum=step.sum._replace(initial=start))
         if any(later.key == step.key and later.kind not in (INCREMENT, GET, TOUCH) for later in steps[at:]):
             continue
         for queue, change in pending.items():
@@ -71,7 +72,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         return changed[0] if changed else op, counts
     taken = tuple(changed)
     txn = op.txn._replace(then=taken) if steps is op.txn.then else op.txn._replace(otherwise=taken)
-    return op._replace(txn=txn), counts
+    return replace(op, txn=txn), counts
 
 
 def _is_doubtful(queue: ChangeQueue, change: QueuedChange, level: int) -> bool:

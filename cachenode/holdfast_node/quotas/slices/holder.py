@@ -19,6 +19,7 @@ from typing import Protocol
 from holdfast.errors import Reason
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.platform.clock import Clock
+from msgspec.structs import replace
 
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.policy import LIMIT_FIELDS, NO_SIZE, UNITS, Size
@@ -189,7 +190,7 @@ class SliceHolder:
         will_grow = (claim.ordered or 0) > state.granted()[unit]
         if state.policy.eviction.evicts or not claim.full_until or will_grow:
             return _NO_ANSWER
-        return refusal._replace(message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
+        return replace(refusal, message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
 
     # ---- the placement leader --------------------------------------------------------------------------
 

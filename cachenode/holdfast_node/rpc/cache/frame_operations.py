@@ -8,11 +8,12 @@ Pure: no clock, network, files. Raises nothing but HoldfastError.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
+from msgspec import Struct
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError, check_known
@@ -26,7 +27,7 @@ _OF_ONE_KEY: Final = frozenset(("get", "put", "delete", "compare_and_set", "incr
 _TXN_PARTS_MAX: Final = limits.TXN_COMPARES_MAX + limits.TXN_OPERATIONS_MAX
 
 
-class Parsed(NamedTuple):
+class Parsed(Struct):
     """An operation without text fields. keys: empty for a range. is_changed: it differs from its bytes."""
 
     operation: pb.Operation
@@ -59,15 +60,15 @@ def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Pa
         operation.sequence = 0  # the gateway gives it one
     if is_changed := any(map(operation.HasField, TEXT_FIELDS)):
         _convert_text(operation)
-    read = operation.scan if operation.HasField("scan") else operation.get
+    kind = operation.WhichOneof("kind")
+    read = operation.scan if kind == "scan" else operation.get
     if read.level == types.LEVEL_SESSION and not has_token:  # a replica of release 0.4.0 would just answer
         read.level, is_changed = types.LEVEL_LINEARIZABLE, True
-    unary.check_size(operation)
-    return Parsed(operation, *_access_of(operation), is_changed)
+    access, keys = _access_of(operation, kind)
+    return Parsed(operation, access, keys, is_changed)
 
 
-def _access_of(operation: pb.Operation) -> tuple[Access, Collection[bytes]]:
-    kind = operation.WhichOneof("kind")
+def _access_of(operation: pb.Operation, kind: str | None) -> tuple[Access, Collection[bytes]]:
     if kind == "delete" and operation.delete.HasField("range"):
         return Access.WRITE_RANGE, ()
     if kind in _OF_ONE_KEY:

@@ -8,7 +8,7 @@ See docs/design/state-machine.md#idempotency-keys.
 
 from __future__ import annotations
 
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final
 
@@ -19,7 +19,6 @@ from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
-from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.request import Asked
@@ -37,8 +36,8 @@ def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
         problem = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
         raise problem.under(Outcome.UNKNOWN) if call.is_repeated else problem
-    asked.operation.sequence = _begin(call, _written_key(asked.operation))
-    asked.session = _session_of(call.caller)
+    asked.operation.sequence = _begin(call, asked.operation.key or _first_key(asked.operation))
+    asked.session = _session_of(call.caller.name, call.caller.device)
     return asked
 
 
@@ -53,14 +52,15 @@ def _begin(call: Call, written_key: bytes) -> int:
     return int.from_bytes(_hasher(scope).digest()) >> 1 or 1
 
 
-def _session_of(caller: Caller) -> bytes:
-    """The session of all its writes with idempotency keys."""
-    return IDEMPOTENT + _hasher(f"{caller.name}/{caller.device}".encode()).digest()
+@lru_cache(maxsize=256)
+def _session_of(user: str, device: str) -> bytes:
+    """The session of all of a caller's writes with idempotency keys."""
+    return IDEMPOTENT + _hasher(f"{user}/{device}".encode()).digest()
 
 
-def _written_key(operation: pb.Operation) -> bytes:
+def _first_key(operation: pb.Operation) -> bytes:
     """Of a transaction it is the lowest, and of a range its prefix or start."""
     if operation.HasField("txn"):
         steps = (*operation.txn.then, *operation.txn.otherwise)
         return min((step.key for step in steps if not step.HasField("get")), default=b"")
-    return operation.key or operation.delete.range.prefix or operation.delete.range.start
+    return operation.delete.range.prefix or operation.delete.range.start

@@ -9,13 +9,13 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.sessions import is_below_mark

@@ -33,6 +33,7 @@ from holdfast.token import Token
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
+from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.network.pacer import Pacer
@@ -105,33 +106,31 @@ class Operation(Call):
         request: while the gateway has it.
         origin, result: where its result is from, and that encoded `Result`, which is never empty.
         passed: encoded answers without results, for the tokens of the shards that a range has passed.
+        unsent_bytes: the memory of its result; 0: it has none.
         expected_bytes: the size of a result that was dropped.
         weight: what its keys count for, until it has a result.
     """
 
     __slots__ = (
         "data", "expected_bytes", "has_started", "of", "origin", "parsed", "passed", "relay", "request",
-        "result", "sequence", "turn", "weight",
+        "result", "sequence", "turn", "unsent_bytes", "weight",
     )  # fmt: skip
     origin: Origin
 
-    def __init__(self, relay: Relay, of: _RelayedFrame, data: bytes) -> None:
+    def __init__(self, relay: Relay, of: _RelayedFrame, data: bytes, at: int) -> None:
+        """at: its position in its frame."""
         frame = of.frame
         super().__init__(frame.caller, frame.began, frame.deadline - frame.began)
         self.relay = relay
         self.of = of
         self.data = data
-        self.sequence = self.expected_bytes = self.weight = 0
+        self.sequence = frame.sequence_at(at, 0)
+        self.expected_bytes = self.unsent_bytes = self.weight = 0
         self.parsed: Parsed | None = None
         self.turn: Turn[Operation] | None = None
         self.request: Request | None = None
         self.has_started = False
         self.result = self.passed = b""
-
-    @property
-    def unsent_bytes(self) -> int:
-        """The memory of its result; 0: it has none."""
-        return RESULT_BYTES + len(self.result) + len(self.passed) if self.result else 0
 
     @property
     def is_abandoned(self) -> bool:
@@ -209,7 +208,7 @@ class Relay:
             else:
                 at, data = unread
                 room -= 1 + len(data) // OPERATION_BYTES
-                self._guarded(partial(self._read, at=at), Operation(self, self._frames[0], data))
+                self._guarded(self._read, Operation(self, self._frames[0], data, at))
         self._is_step_due = False
         self._step_soon()
 
@@ -229,13 +228,11 @@ class Relay:
             message = "an operation failed inside the node; its log has the stack: please report it"
             self._fail(operation, error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN))
 
-    def _read(self, operation: Operation, at: int) -> None:
-        """at: its position in its frame."""
+    def _read(self, operation: Operation) -> None:
         of, frame = operation.of, operation.of.frame
         self._unsent[operation] = None
-        operation.sequence = frame.sequence_at(at, 0)
         message = frame_operations.message_of(operation.data)
-        operation.sequence = frame.sequence_at(at, message.sequence)
+        operation.sequence = message.sequence or operation.sequence
         if frame.spans:  # the node's own sampling does not know the position
             spans = frame.spans.pop(operation.sequence, []) or frame.spans.pop(message.sequence, [])
             operation.spans = tuple(spans)
@@ -321,7 +318,7 @@ class Relay:
         if not isinstance(token, Token) or self._own_writes.are_covered_by(token, start, end):
             return parsed  # the gateway reports a bad token
         read.level = types.LEVEL_LINEARIZABLE
-        return parsed._replace(is_changed=True)
+        return replace(parsed, is_changed=True)
 
     def _leave_queue(self, operation: Operation) -> None:
         """From here on the gateway counts it."""
@@ -447,7 +444,7 @@ class Relay:
         operation.data = b""
         if operation.weight:
             self._count(operation.of.frame, -operation.weight)
-        size_bytes = operation.unsent_bytes
+        size_bytes = operation.unsent_bytes = RESULT_BYTES + len(result) + len(operation.passed)
         self._expected_bytes -= operation.expected_bytes
         self._ready_bytes += size_bytes
         context.hold(operation.of.frame.tenant, 0, size_bytes)
@@ -459,7 +456,8 @@ class Relay:
         if operation.turn is not None:
             operation.of.order.end(operation, operation.turn)
             operation.turn = None
-            self._step_soon()
+            if self._may_start:
+                self._step_soon()
 
     # ---- results out ----
 

@@ -150,8 +150,9 @@ def _parse_get(data: bytes) -> tuple[Asked, bool, bytes]:
 
 def _put(request: pb.PutRequest) -> Asked:
     namespace, key = _key(request.key)
-    operation = pb.Operation(key=key, put=request.put)
-    fill_value(operation.put, request, "put")
+    operation = pb.Operation(key=key)
+    (put := operation.put).CopyFrom(request.put)
+    fill_value(put, request, "put")
     return _named(namespace, operation, request)
 
 
@@ -261,22 +262,7 @@ _READERS: dict[type, Callable[[Any], Asked]] = {
 
 def asked(request: Any) -> Asked:
     """What a write or a scan of holdfast.v1.Cache asks for. Raises HoldfastError."""
-    found = _READERS[type(request)](request)
-    if found.operation.ByteSize() > limits.OPERATION_BYTES_MAX:
-        raise as_given(_too_large(found.operation), request)
-    return found
-
-
-def _too_large(operation: pb.Operation) -> HoldfastError:
-    """Names the field that makes an operation too large; the decoder only reports the total size."""
-    kind: str = operation.WhichOneof("kind") or ""
-    part: Any = getattr(operation, kind)
-    field, size, most = kind, part.ByteSize(), limits.OPERATION_BYTES_MAX
-    if len(operation.key) > limits.KEY_BYTES_MAX:
-        field, size, most = "key", len(operation.key), limits.KEY_BYTES_MAX
-    elif kind in {"put", "compare_and_set"}:
-        field, size, most = f"{kind}.value", len(part.value), limits.VALUE_BYTES_MAX
-    return messages.invalid(field, f"may have {most} bytes, this one has {size}")
+    return _READERS[type(request)](request)
 
 
 class Rows(NamedTuple):
@@ -346,14 +332,7 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
     fill_value(operation.put, row, "put")
     if name.session:
         operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
-    check_size(operation)
     return Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
-
-
-def check_size(operation: pb.Operation) -> None:
-    """Raises INVALID if the operation is too large."""
-    if operation.ByteSize() > limits.OPERATION_BYTES_MAX:
-        raise _too_large(operation)
 
 
 def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:

@@ -2,18 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.cache import op, results
+from holdfast_node.cache import op
 from holdfast_node.cache.encoding.operations import decode_operation
-
-
-@pytest.mark.parametrize(("module", "fields"), [(op, op.Op._fields), (results, results.OpResult._fields)])
-def test_a_named_position_is_that_of_its_field(module, fields):
-    """A new field must not leave a position behind that names another one."""
-    positions = {name: at for name, at in vars(module).items() if name.endswith("_AT")}
-
-    assert {fields[at].removesuffix("_ms").upper() + "_AT": at for at in positions.values()} == positions
 
 
 def test_a_take_is_a_read_of_its_own_kind():

@@ -15,6 +15,7 @@ from holdfast_node.cache.encoding.operations import decode_operation, decode_wri
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.state import State
+from msgspec.structs import replace
 
 from tests.entries import SESSION, STAMP, apply, batch, copy_of, keys_of, operation
 
@@ -51,7 +52,7 @@ def test_a_key_is_decoded_to_its_place(kind: str) -> None:
     """For every operation on one key. Nothing else in the operation changes."""
     data = operation(kind, b"dev/x")
 
-    assert decode_operation(data, UNITS) == decode_operation(data)._replace(key=UNITS.placed(b"dev/x"))
+    assert decode_operation(data, UNITS) == replace(decode_operation(data), key=UNITS.placed(b"dev/x"))
 
 
 def test_the_keys_of_a_transaction_are_decoded_to_their_places() -> None:
@@ -221,7 +222,7 @@ def test_a_repeated_delete_does_not_return_the_next_start() -> None:
     assert first.next
     for replica in (copy_of(state), state):
         (again,) = apply(replica, delete(b"0000"), units=UNITS, session=SESSION)
-        assert again == first._replace(next=b"")
+        assert again == replace(first, next=b"")
 
 
 def test_a_scan_stops_after_a_bounded_number_of_keys() -> None:

@@ -10,6 +10,7 @@ from holdfast_node.cache.encoding.commands import Run, UnknownEntryError
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.state import State
+from msgspec.structs import replace
 
 from tests.entries import STAMP, apply, batch, operation, put
 
@@ -73,7 +74,9 @@ def test_decoded_operations_give_the_same_result() -> None:
     data = [operation("put", b"k%d" % i, i + 1, value=b"v" * i) for i in range(5)]
     entry = batch(*data, session=b"s" * 16)
     leader, follower = State(), State()
-    assert leader.apply(entry, [[decode_operation(item) for item in data]]) == follower.apply(entry)
+    opened = commands.decode_entry(entry)
+    run = replace(opened.runs[0], decoded=[decode_operation(item) for item in data])
+    assert leader.apply(entry, replace(opened, runs=[run])) == follower.apply(entry)
     assert leader.digest() == follower.digest()
 
 

@@ -12,8 +12,9 @@ from holdfast_node.cache.op import CACHED, CONFIRM, PUT, TAKE, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
+from msgspec.structs import replace
 
-from tests.entries import STAMP, batch, copy_of
+from tests.entries import STAMP, apply_decoded, copy_of
 
 DATABASE = Consumer(1, "db", stores=True, copies=False)
 
@@ -26,8 +27,8 @@ class Shard:
         self._sequences = itertools.count(1)
 
     def apply(self, op):
-        op = op._replace(sequence=next(self._sequences), not_after=self.stamp + 1000)
-        ((result,),) = self.state.apply(batch(b"", stamp=self.stamp, session=b"s" * 16), [[op]])
+        op = replace(op, sequence=next(self._sequences), not_after=self.stamp + 1000)
+        result = apply_decoded(self.state, op, self.stamp)
         return result
 
     def put(self, key, value=b"v", **fields):

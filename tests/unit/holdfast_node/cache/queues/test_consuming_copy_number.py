@@ -10,16 +10,17 @@ from holdfast_node.cache.op import CACHED, CONFIRM, PUT, TAKE, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
+from msgspec.structs import replace
 
-from tests.entries import STAMP, batch
+from tests.entries import STAMP, apply_decoded
 
 FIRST = Consumer(1, "database", stores=True, copies=True)
 AGAIN = FIRST._replace(copy_number=1)
 
 
 def apply(state, sequence, op):
-    op = op._replace(sequence=sequence, not_after=STAMP + 1000)
-    ((result,),) = state.apply(batch(b"", stamp=STAMP, session=b"s" * 16), [[op]])
+    op = replace(op, sequence=sequence, not_after=STAMP + 1000)
+    result = apply_decoded(state, op, STAMP)
     assert not result.error
 
 
@@ -62,7 +63,7 @@ def test_a_merge_copies_the_keys_of_a_source_that_has_missed_the_number():
         copied_shard(b"z", KeyRange(b"m", b"")),
     )
     apply(upper, 3, Op(0, PUT, b"y", value=b"v", meaning=CACHED))
-    late = late._replace(if_revision=take(upper).changes.revision)
+    late = replace(late, if_revision=take(upper).changes.revision)
     raise_number(lower)
     for group, state in enumerate((lower, upper), 1):
         state.apply(commands.encode_seal(STAMP, Seal(group, True, (Target(9, b"", b"", (1,)),))))

@@ -10,6 +10,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.requests.request import Request
 from holdfast_node.rpc.cache import unary as requests
 
 KEY = pb.Key(key=b"k")
@@ -114,7 +115,7 @@ def test_text_makes_the_same_operation_as_bytes(text: Any, plain: Any) -> None:
 def test_missing_and_duplicate_fields_are_named(request_message: Any, field: str) -> None:
     """The error uses the name of the field in the request."""
     with pytest.raises(HoldfastError) as caught:
-        asked_of(request_message)
+        Request(asked_of(request_message), None, None).decode(1, None)
 
     assert caught.value.field == field
 
