@@ -60,6 +60,10 @@ FEATURES: Final = {
         "rollouts notice MQTT devices that crash, restart or sleep",
         "write-behind stores no refused number by way of a later increment",
     ),
+    7: (
+        "a device keeps its settings if the cluster has none for it, unless its document was deleted",
+        "updates of devices can carry the version of a database row",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -99,6 +103,9 @@ POLICY_ORDERS_LEVEL: Final = 5
 SPREAD_FIRST_MAP_LEVEL: Final = 6
 TRIALS_LEVEL: Final = 6
 REFUSED_COUNTS_LEVEL: Final = 6
+
+TOMBSTONES_LEVEL: Final = 7
+ROWS_LEVEL: Final = 7
 
 
 def known(level: int) -> int:

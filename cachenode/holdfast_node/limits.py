@@ -226,6 +226,8 @@ IDEMPOTENCY_TABLE_BYTES_MAX: Final = REPEAT_TABLE_BYTES_MAX // 2
 
 # Added to the size of each key and value: about the memory of its slot and headers.
 KEY_OVERHEAD_BYTES: Final = 64
+# Of the deleted devices that a shard remembers, counted like keys. Beyond it the oldest are forgotten.
+TOMBSTONES_BYTES_MAX: Final = 8 * MIB
 # A dict of 512 keys is copied in about 5 us (at the first write after a freeze) and split in about 100 us.
 BUCKET_KEYS_MAX: Final = 512
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB

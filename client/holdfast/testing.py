@@ -131,6 +131,7 @@ class FakeBackend:
         self.store = FakeStore()
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # of the latest document of each device
+        self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
         self.queues = FakeChanges(self, namespace)

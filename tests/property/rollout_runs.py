@@ -42,8 +42,8 @@ SOAK_S, DEADLINE_S = 5, 20
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
-    has_queues = has_connections = has_trials = True
-    searches_at_shards = False
+    has_queues = has_connections = has_trials = has_rows = True
+    searches_at_shards = has_tombstones = found_tombstone = False
     elapsed_ms = age_ms = 0
     is_full = False
     home = Home(0)
@@ -58,6 +58,9 @@ class Keys:
     async def read(self, key):
         found = await self.ask(cache_pb2.Operation(sequence=1, key=key, get={}))
         return found.value, found.revision
+
+    async def peek(self, _key):
+        return b"", 0
 
     async def ask(self, operation):
         is_swap = operation.HasField("compare_and_set")

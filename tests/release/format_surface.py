@@ -10,7 +10,12 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {}
+ADDED: Final[dict[str, int]] = {
+    "messages holdfast.v1.Delete leaves_tombstone": 7,
+    "messages holdfast.v1.DeviceRecord row_revision": 7,
+    "messages holdfast.v1.DeviceRecord row_version": 7,
+    "messages holdfast_node.v1.Records tombstones": 7,
+}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".
@@ -20,6 +25,11 @@ Empty this when a release is recorded.
 WITHOUT_LEVEL: Final = {
     # The node that a client calls converts or obeys these. It neither stores nor forwards them.
     *(f"holdfast.v1.Operation.{name}_text" for name in ("key", "value", "prefix", "txn")),
+    *(
+        f"holdfast.v1.{kind}.{act}_device"
+        for kind in ("Operation", "Result")
+        for act in ("get", "update", "delete")
+    ),
     "holdfast_node.v1.RawStreamRequest.forward",
     "holdfast_node.v1.RawStreamRequest.text",
     # Only a node that knows it asks for it.

@@ -48,6 +48,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
+    part.tombstones = space.tombstones.cut(start, end)
     part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
@@ -84,6 +85,7 @@ def joined(
     whole.hand = spaces[0].hand
     for space, shift_ms in zip(spaces, shifts, strict=True):
         whole.buckets = whole.buckets.joined(space.buckets.shifted(shift_ms) if shift_ms else space.buckets)
+        whole.tombstones = whole.tombstones.joined(space.tombstones)
         for number, queue in whole.queues.items():
             if (following := space.queues.get(number)) is not None:
                 queue.extend(following, shift_ms)

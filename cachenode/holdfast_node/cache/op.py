@@ -21,10 +21,10 @@ from holdfast_node.cache.policy import Mirror, Role
 
 # Kinds of operations, in the order of Operation.kind in cache.proto.
 GET, PUT, DELETE, COMPARE_AND_SET, INCREMENT, TOUCH, SCAN, TXN, GET_MANY, PUT_MANY = range(1, 11)
-TAKE, CONFIRM, MIRROR_STEP = range(11, 14)
+TAKE, CONFIRM, MIRROR_STEP, DEVICE_CALL = range(11, 15)
 KIND_NAMES = (
     "", "get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get", "put",
-    "take", "confirm", "mirror",
+    "take", "confirm", "mirror", "device",
 )  # fmt: skip
 READ_KINDS = frozenset((GET, SCAN, GET_MANY, TAKE))
 QUEUE_KINDS = frozenset((TAKE, CONFIRM))
@@ -111,6 +111,15 @@ class MirrorStep(NamedTuple):
     asked_ms: int = 0
 
 
+class DeviceCall(Struct, frozen=True, gc=False):
+    """A device operation of a frame: its bytes, and what is needed to answer a get from its key's value."""
+
+    data: bytes
+    namespace: str = ""
+    device: str = ""
+    view: int = 0
+
+
 class Columns(Struct, frozen=True):
     """Gets, which have only `keys`, or puts without conditions. `ttls` is empty if no key expires."""
 
@@ -127,7 +136,7 @@ class Op(Struct, frozen=True, gc=False):
 
     Attributes:
         sequence: >= 1; 0 in a Txn's steps.
-        kind: GET .. MIRROR_STEP.
+        kind: GET .. DEVICE_CALL. No DEVICE_CALL reaches a shard: Devices carries it out in several steps.
         key: b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
         not_after: writes: the stamp, ms, after which the write must not take effect.
         check: writes: CRC-32 of the operation's bytes. It distinguishes a retry from a reused sequence.
@@ -144,8 +153,10 @@ class Op(Struct, frozen=True, gc=False):
         meaning: 0, CACHED or REMOVAL. In a TXN: 0 if no step has one.
         feature: what only the feature that serves it reads. TAKE, CONFIRM and MIRROR_STEP have the tuple of
             their name. A SCAN may have the bytes of a search, by which the shard filters its page.
+            A DEVICE_CALL, and the GET of a device, have a `DeviceCall`.
         ends_with_revision: COMPARE_AND_SET, whose value then has at least 4 bytes.
         many: GET_MANY, PUT_MANY.
+        leaves_tombstone: DELETE of one key.
     """
 
     sequence: int
@@ -169,9 +180,10 @@ class Op(Struct, frozen=True, gc=False):
     txn: Transaction | None = None
     among: KeyRange | None = None
     meaning: int = 0
-    feature: Take | Confirm | MirrorStep | bytes | None = None
+    feature: Take | Confirm | MirrorStep | DeviceCall | bytes | None = None
     ends_with_revision: bool = False
     many: Columns | None = None
+    leaves_tombstone: bool = False
 
     @property
     def is_write(self) -> bool:

@@ -25,6 +25,7 @@ from holdfast.units import HASH_BYTES, is_among
 from msgspec.structs import replace
 
 from holdfast_node import limits
+from holdfast_node.cache.keyspace import tombstones
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW, make_room
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
@@ -189,6 +190,8 @@ def write(space: Keyspace, op: Op) -> OpResult:
             refusal = make_room(space, Size(growth, old is None), Size(counted_bytes(key, record), 1), (key,))
             if refusal is not None:
                 return refusal
+    elif op.leaves_tombstone:
+        tombstones.add(space.tombstones, key, space.stamp_ms)
     space.revision = revision
     space.change(event, key, revision, record, old)
     return result

@@ -22,10 +22,10 @@ class Sizes:
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that the keys and the queues take."""
-        buckets = self._space.buckets
-        deadlines = buckets.deadlines.count * limits.DEADLINE_MEMORY_BYTES
-        return _memory_bytes(buckets) + deadlines + self.queues_memory_bytes
+        """An estimate of the memory that the keys, the tombstones and the queues take."""
+        buckets, tombstones = self._space.buckets, self._space.tombstones
+        deadlines = (buckets.deadlines.count + tombstones.key_count) * limits.DEADLINE_MEMORY_BYTES
+        return _memory_bytes(buckets) + _memory_bytes(tombstones) + deadlines + self.queues_memory_bytes
 
     @property
     def queues_memory_bytes(self) -> int:
@@ -38,7 +38,8 @@ class Sizes:
         """The most that a snapshot takes for everything but the history."""
         sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
         sessions += self._sessions.step_count * _STEP_DISK_BYTES
-        return _IMAGE_HEAD_BYTES + _disk_bytes(self._space.buckets) + sessions + self.queues_disk_bytes
+        keys = _disk_bytes(self._space.buckets) + _disk_bytes(self._space.tombstones)
+        return _IMAGE_HEAD_BYTES + keys + sessions + self.queues_disk_bytes
 
     @property
     def queues_disk_bytes(self) -> int:

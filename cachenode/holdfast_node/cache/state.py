@@ -429,6 +429,10 @@ class State:
             if record is not None and not 0 < HEADER.unpack_from(record)[2] <= hide_expired_at
         )
 
+    def has_tombstone(self, key: bytes) -> bool:
+        """Whether an absent key is known to have been deleted on purpose."""
+        return self._space.tombstones.get(key) is not None
+
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
         """Whether these reads may return a key whose deadline is at or before `due_ms`."""
         space = self._space

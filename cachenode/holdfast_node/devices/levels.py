@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.store import shown
 from holdfast._shared.retry import MIRROR
 from holdfast.errors import Reason, error
 from holdfast.types import Level
@@ -46,10 +45,8 @@ async def get(
     if asked.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
         value, revision = await store.read_at(request.device.encode(), asked, mirror)
         document = Document(request.device, value, revision, store.now_ms, store.home)
-        if not revision:
-            return pb.DevicesGetResponse()
         if not document.has_leapt:
-            return pb.DevicesGetResponse(document=await shown(store, document, with_fields=True))
+            return await methods.response_to_get(store, request, document)
     response = await methods.get(store, request)
     if 0 < request.bound_ms < store.age_ms:
         message = (

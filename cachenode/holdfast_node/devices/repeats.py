@@ -22,7 +22,7 @@ ASSUMED_WAIT_MS: Final = 45_000
 """A retry does not say how old its first attempt is. The policy of service_config.json ends after 10 s."""
 
 
-def _lacking_field(request: Any) -> str:
+def lacking_field(request: Any) -> str:
     """What the request would need to be safe to retry; empty: nothing."""
     match request:
         case pb.DevicesDeleteRequest():
@@ -38,7 +38,7 @@ def _lacking_field(request: Any) -> str:
 
 def accept(request: Any) -> None:
     """Makes a retry look like one that its caller has declared. Raises INVALID if it is not safe."""
-    if field := _lacking_field(request):
+    if field := lacking_field(request):
         why = (
             "the gRPC client is retrying this write automatically, and an earlier attempt may have taken"
             " effect"
@@ -53,7 +53,7 @@ def status_of(request: Any, call: Call, problem: HoldfastError) -> StatusError:
     code = errors.code_of(problem)
     if call.is_repeated and problem.reason is not Reason.INVALID:
         problem = problem.under(Outcome.UNKNOWN)
-    return errors.status_of(problem, code, may_repeat=not _lacking_field(request))
+    return errors.status_of(problem, code, may_repeat=not lacking_field(request))
 
 
 def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:

@@ -47,6 +47,8 @@ def _beyond_a_device(method: str, request: Any) -> str:
     """What the request names that a device may not use; empty: nothing."""
     if method == "Update" and request.HasField("connection"):
         return "connection"
+    if method == "Update" and request.HasField("row"):
+        return "row"
     if method == "Update":
         return "desired" if request.desired else "labels" if request.labels else ""
     if method == "Watch":

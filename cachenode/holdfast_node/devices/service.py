@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.documents import methods
-from holdfast._shared.documents.home import home_of
+from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -36,6 +37,7 @@ from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, 
 from holdfast_node.requests.outbox import Outbox
 from holdfast_node.rpc.rights import recorded
 from holdfast_node.rpc.watch_service import WatchService
+from holdfast_node.shard.origin import Origin
 
 REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
@@ -44,6 +46,9 @@ PAUSE_S_MAX: Final = 3.0
 BEHIND_LOCKS_MAX: Final = 512
 """Calls that wait for another one to the same device. Beyond it: BUSY."""
 _WITH_TOKENS: Final = frozenset(("Get", "Update", "Delete"))
+
+Finish = Callable[[Any, Origin | None], None]
+"""Receives the response or an exception, and the origin of the latest answer about the device's key."""
 
 
 class _DeviceLock(asyncio.Lock):
@@ -105,8 +110,14 @@ class DevicesService:
         is_device = context.gate.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        level = context.feature_level
-        if level < DEVICES_LEVEL or (level < DEVICE_CREDENTIALS_LEVEL and is_device and caller.device):
+        self.check_namespace(
+            namespace, DEVICE_CREDENTIALS_LEVEL if is_device and caller.device else DEVICES_LEVEL
+        )
+        return is_device
+
+    def check_namespace(self, namespace: str, level: int = DEVICES_LEVEL) -> None:
+        """Raises INVALID if it cannot keep devices, or the cluster is below the feature level."""
+        if self._context.feature_level < level:
             raise messages.invalid(
                 "method", "needs a finished upgrade: `holdfast cluster upgrade` explains how"
             )
@@ -117,7 +128,6 @@ class DevicesService:
                 f"{namespace} evicts keys, so it would lose devices: name their namespace, make one with"
                 " `holdfast namespace create fleet --hashed --noevict`, or use `namespace set --noevict`",
             )
-        return is_device
 
     def _clear(self, call: Call, method: str, request: Any) -> bool:
         """As `_check`, but only the permissions. They are checked again if they change during the call."""
@@ -146,6 +156,10 @@ class DevicesService:
             finish(refusal.with_traceback(None))
 
     def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
+        self.enter(method, request, call, partial(_respond, done))
+
+    def enter(self, method: str, request: Any, call: Call, done: Finish) -> None:
+        """Checks a call and queues it. Raises HoldfastError."""
         is_device = self._check(call.caller, method, request)
         if is_device or method == "Sync":
             queue = self._queue(request.namespace, "devices")
@@ -166,7 +180,7 @@ class DevicesService:
         queue: Queue,
         method: str,
         request: Any,
-        done: Done,
+        done: Finish,
         ticket: Ticket,
         refusal: HoldfastError | None,
     ) -> None:
@@ -174,12 +188,13 @@ class DevicesService:
             context, reason = self._context, refusal.reason.name
             context.count_refusal(request.namespace, refusal)
             context.slow.add_wait(request.namespace, "device", reason, ticket.call.began, context.now())
-            done(refusal)
+            done(refusal, None)
         else:
             self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
 
-    async def _serve(self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket) -> None:
+    async def _serve(self, queue: Queue, method: str, request: Any, done: Finish, ticket: Ticket) -> None:
         """Ends by the call's deadline, even if its client has gone."""
+        store, is_device = None, False
         try:
             # Again, because a permission may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
@@ -187,34 +202,37 @@ class DevicesService:
             store = self.store(namespace, call)
             if is_device and method == "Get":
                 request.fetch = True
-            if with_token := method in _WITH_TOKENS and request.with_token:
+            if method in _WITH_TOKENS:
                 store.follow(request.device.encode())
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
             elif method == "Get" and (request.level or request.bound_ms):
                 asked = levels.options_of(request, self._context)
-                response = await levels.get(store, request, asked, self._mirror_of(namespace))
+                response = await levels.get(store, request, asked, self.mirror_of(namespace))
             else:
                 response = await _run(store, method, request)
             if store.age_ms:
                 self._add_age(namespace, method, store.age_ms, response)
-            if with_token:
+            if method in _WITH_TOKENS and request.with_token:
                 response.token = store.token(is_narrow=is_device)
             if is_device and method != "Sync":
                 _hide_from_device(response)
-            done(response.SerializeToString())
+            done(response, store.origin(is_narrow=is_device))
         except Exception as problem:  # noqa: BLE001 - `done` logs defects
-            done(problem)
+            done(problem, store.origin(is_narrow=is_device) if store else None)
         finally:
             del self._tasks[ticket]
             queue.leave(ticket)
 
     def store(self, namespace: str, call: Call) -> ClusterStore:
         """The keys of a namespace, for a call whose permissions have been checked."""
+        return ClusterStore(self._shared, namespace, call, self.home(namespace))
+
+    def home(self, namespace: str) -> Home:
+        """What the seals of its documents must name."""
         context, space = self._context, self._core.namespaces.get(namespace)
         seals = context.feature_level >= VERSIONS_LEVEL
-        home = home_of(namespace, space.home if space else 0, context.incarnation, seals)
-        return ClusterStore(self._shared, namespace, call, home)
+        return home_of(namespace, space.home if space else 0, context.incarnation, seals)
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
         """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
@@ -225,11 +243,12 @@ class DevicesService:
         if method in ("Update", "Import", "Delete") or (
             age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
         ):
-            raise error(Reason.READ_ONLY, self._mirror_of(namespace).refusal_text())
+            raise error(Reason.READ_ONLY, self.mirror_of(namespace).refusal_text())
         if method != "GetSchema":
             response.age_ms = age_ms
 
-    def _mirror_of(self, namespace: str) -> Mirror:
+    def mirror_of(self, namespace: str) -> Mirror:
+        """The part that a namespace has in a mirror, as far as this node knows."""
         space = self._core.namespaces.get(namespace)
         return space.mirror if space else NO_MIRROR
 
@@ -350,6 +369,10 @@ class DevicesService:
                 step.end()
                 queue.leave(ticket)
             await asyncio.sleep(pause_s)
+
+
+def _respond(done: Done, outcome: Any, _: Origin | None) -> None:
+    done(outcome if isinstance(outcome, Exception) else outcome.SerializeToString())
 
 
 async def _run(store: ClusterStore, method: str, request: Any) -> Any:

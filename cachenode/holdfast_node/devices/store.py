@@ -17,9 +17,18 @@ from holdfast.token import Token
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
+from msgspec.structs import replace
 
+from holdfast_node.cache.operations import found
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL, TRIALS_LEVEL
+from holdfast_node.feature_levels import (
+    CONNECTIONS_LEVEL,
+    DEVICE_SEARCH_LEVEL,
+    QUEUES_LEVEL,
+    ROWS_LEVEL,
+    TOMBSTONES_LEVEL,
+    TRIALS_LEVEL,
+)
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -63,7 +72,7 @@ class ClusterStore:
         self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
-        self._is_admitted = False
+        self._is_admitted, self.found_tombstone = call.is_admitted, False
         self.now_ms, self.home, self.age_ms = 0, home, 0
         self._followed = b""
         self._origin: Origin | None = None  # of the latest answer about that key
@@ -83,6 +92,14 @@ class ClusterStore:
     @property
     def has_trials(self) -> bool:
         return self._context.feature_level >= TRIALS_LEVEL
+
+    @property
+    def has_tombstones(self) -> bool:
+        return self._context.feature_level >= TOMBSTONES_LEVEL
+
+    @property
+    def has_rows(self) -> bool:
+        return self._context.feature_level >= ROWS_LEVEL
 
     @property
     def elapsed_ms(self) -> int:
@@ -125,16 +142,20 @@ class ClusterStore:
         """Makes `token` cover the later reads and writes of this key."""
         self._followed = key
 
+    def origin(self, *, is_narrow: bool) -> Origin | None:
+        """Of the latest answer about that key. is_narrow: omits the shard's bounds, which name devices."""
+        if self._origin is None or not is_narrow:
+            return self._origin
+        start = position(self._namespace, self.place_of(self._followed))
+        return replace(self._origin, span=(start, start + b"\0"))
+
     def token(self, *, is_narrow: bool) -> bytes:
-        """An encoded holdfast.v1.Token. is_narrow: without the shard's bounds, which may name devices."""
-        origin = self._origin
-        if origin is None:
+        """The `origin` as an encoded holdfast.v1.Token."""
+        if (origin := self.origin(is_narrow=is_narrow)) is None:
             return b""
-        entry = origin.token_entry
-        if is_narrow:
-            start = position(self._namespace, self.place_of(self._followed))
-            entry = entry._replace(start=start, end=start + b"\0")
-        return wire.token_bytes(Token(self._context.cluster_id, [entry], self._context.incarnation))
+        return wire.token_bytes(
+            Token(self._context.cluster_id, [origin.token_entry], self._context.incarnation)
+        )
 
     def _answered(self, key: bytes, origin: Origin, *, is_primary: bool) -> None:
         self._is_admitted = True
@@ -151,16 +172,25 @@ class ClusterStore:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
 
+    async def peek(self, key: bytes) -> tuple[bytes, int]:
+        shard = self._context.routing.locate(self._namespace, place := self.place_of(key))
+        if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
+            return b"", 0
+        self.now_ms, self._answered_at = self._context.stamp_ms(shard), self._context.now()
+        result = found(shard.state.buckets.get(place), self.now_ms)
+        await self.make_way(len(result.value or b""))
+        return result.value or b"", result.revision
+
     async def read_at(self, key: bytes, asked: Asked, mirror: Mirror) -> tuple[bytes, int]:
-        """As `read`, at any level. mirror: as in `_is_primary`."""
+        """As `read`, at any level. mirror: as in `is_from_primary`."""
         step = self._step()
         try:
             answer = await self._gateway.ask(asked, step, key)
         finally:
             step.end()
         origin, result = answer.origin, answer.raw
-        self._answered(key, origin, is_primary=_is_primary(origin, asked.operation.get.level, mirror))
-        value = result.value or b""
+        self._answered(key, origin, is_primary=is_from_primary(origin, asked.operation.get.level, mirror))
+        value, self.found_tombstone = result.value or b"", bool(result.deleted)
         await self.make_way(len(value))
         return value, result.revision
 
@@ -230,7 +260,7 @@ class ClusterStore:
         return key if units is None else units.placed(key)
 
 
-def _is_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
+def is_from_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
     """Whether a read was served by the primary of its namespace.
 
     Any other lowers the level to BOUNDED, or to ANY without an age. A read that has asked for so little

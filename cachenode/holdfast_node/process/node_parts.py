@@ -33,6 +33,7 @@ from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.devices.reads import searched_page
 from holdfast_node.devices.service import DevicesService
+from holdfast_node.devices.stream_operations import StreamOperations
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
 from holdfast_node.monitoring import disk_watch, health
@@ -479,6 +480,7 @@ class NodeParts:
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range
         create_namespace = partial(jobs.create, admin["CreateNamespace"])
+        self._cache.attach_devices(StreamOperations(devices))
         for_devices = devices.methods()
         methods = [
             *for_devices,

@@ -310,6 +310,15 @@ class Caller:
         grants = self._gate.identify(self.claim).grants
         return KeyRights() if grants is None else grants.to_keys(namespace)
 
+    def is_device_in(self, namespace: str) -> bool:
+        """Whether it has the permission `device` there. Records nothing."""
+        grants = self._gate.identify(self.claim).grants
+        return grants is not None and grants.is_device_in(namespace)
+
+    def may_use(self, namespace: str) -> bool:
+        """Whether it has a permission for some keys there, or for its own document. Records nothing."""
+        return any(self.rights_to(namespace)) or self.is_device_in(namespace)
+
     def usable(self, namespace: str) -> KeyRights:
         """The prefixes that it may read and write now; none if `check` must decide. Records nothing."""
         gate = self._gate

@@ -149,6 +149,8 @@ def returned_bytes(results: Iterable[pb.Result]) -> int:
             size += result.page.ByteSize()
         elif result.HasField("changes"):
             size += result.changes.ByteSize()
+        elif result.HasField("get_device"):
+            size += result.get_device.ByteSize()
         elif result.HasField("txn"):
             size += returned_bytes(result.txn.results)
         else:

@@ -23,7 +23,7 @@ from holdfast_node.shard.origin import Origin, Span
 
 CACHED_MAX: Final = 1024
 VALUE_KINDS: Final = frozenset((GET, PUT, COMPARE_AND_SET, TOUCH))
-"""A success of these has no other fields than a revision, a value and a time to live."""
+"""A success of these has no other fields than a revision, a value, a time to live and `deleted`."""
 
 
 def origin_of(answers: pb.Answers) -> Origin:
@@ -43,7 +43,7 @@ def result(sequence: int, kind: int, outcome: OpResult | HoldfastError, units: U
     """Encodes the Result of an operation of this kind."""
     if not isinstance(outcome, OpResult):
         return b"\x08" + varint(sequence) + _error_field(outcome)  # `sequence`
-    if kind not in VALUE_KINDS or outcome.error:
+    if kind not in VALUE_KINDS or outcome.error or outcome.deleted:
         results = pb.Answers().results
         messages.add_result(results, sequence, outcome, units)
         return results[0].SerializeToString()
@@ -54,6 +54,11 @@ def result(sequence: int, kind: int, outcome: OpResult | HoldfastError, units: U
     size = VARINTS[len(value)] if len(value) < VARINTS_END else varint(len(value))
     ttl = b"\x30" + varint(outcome.ttl_ms) if outcome.ttl_ms else b""
     return b"".join((b"\x08", varint(sequence), b"\x18", revision, b"\x22", size, value, ttl))
+
+
+def device_result(sequence: int, response: bytes) -> bytes:
+    """Encodes the Result of a `get_device`, given its encoded response."""
+    return b"".join((b"\x08", varint(sequence), b"\x7a", varint(len(response)), response))
 
 
 @lru_cache(1)  # one error often refuses a whole frame

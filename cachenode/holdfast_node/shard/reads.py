@@ -73,6 +73,8 @@ EXPIRY_GRACE_MS = 100
 # Looking up a member of an enum costs as much as looking up a key.
 _LINEARIZABLE, _SESSION, _BOUNDED, _ANY = Level
 
+_DELETED = OpResult(deleted=1)
+
 Results = list[OpResult | HoldfastError]
 
 
@@ -362,6 +364,8 @@ class Reads:
             if (value := result.value) is not None:
                 hits += 1
                 size += len(value)
+            elif op.key and state.has_tombstone(op.key):
+                result = _DELETED
             elif (size := size + _values_bytes(result)) > room and within:
                 break
             results.append(result)

@@ -59,6 +59,7 @@ from holdfast_node.feature_levels import (
     IDEMPOTENCY_LEVEL,
     QUEUES_LEVEL,
     READERS_LEVEL,
+    TOMBSTONES_LEVEL,
 )
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
@@ -145,6 +146,8 @@ class Write:
 
     def level_needed(self) -> int:
         """As `level`, but it also looks at each operation."""
+        if any(op.leaves_tombstone for op in self.ops):
+            return TOMBSTONES_LEVEL
         if self.session.startswith(IDEMPOTENT):
             return IDEMPOTENCY_LEVEL
         if any(isinstance(each := op.feature, Confirm) and (each.reader or each.discards) for op in self.ops):
@@ -215,7 +218,7 @@ class Writes:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
             self._settle(write, self._circuit.refusal(), group.applied_index)
-        elif self._shard.state.level < IDEMPOTENCY_LEVEL and self._shard.state.level < (
+        elif self._shard.state.level < TOMBSTONES_LEVEL and self._shard.state.level < (
             level := write.level_needed()
         ):
             message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"

@@ -399,6 +399,7 @@ class Records(_message.Message):
     REFUSED_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
     DISCARDED_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Level 4. The id of the consumer in whose queue they are; 0: they are the keys. See change_queue.py."""
     refused: _builtins.bool
@@ -407,6 +408,8 @@ class Records(_message.Message):
     """Level 5. They are the marks of queued changes."""
     discarded: _builtins.bool
     """Level 5. They name the keys whose last change was discarded. Without `consumer`: see lost.py."""
+    tombstones: _builtins.bool
+    """Level 7. They name deleted keys: see tombstones.py."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -424,10 +427,11 @@ class Records(_message.Message):
         refused: _builtins.bool = ...,
         marks: _builtins.bool = ...,
         discarded: _builtins.bool = ...,
+        tombstones: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "discarded", b"discarded", "keys", b"keys", "marks", b"marks", "records", b"records", "refused", b"refused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "discarded", b"discarded", "keys", b"keys", "marks", b"marks", "records", b"records", "refused", b"refused", "tombstones", b"tombstones"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

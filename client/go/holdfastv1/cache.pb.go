@@ -829,9 +829,12 @@ type Delete struct {
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
 	// Also deletes the key's database row: a consumer that stores changes (such as write-behind) receives this delete,
 	// even if the key is not in the cache. Not allowed with a range. Needs feature level 4.
-	Removes       bool `protobuf:"varint,5,opt,name=removes,proto3" json:"removes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Removes bool `protobuf:"varint,5,opt,name=removes,proto3" json:"removes,omitempty"`
+	// Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
+	// cached. Only for a single key, outside a transaction. Needs feature level 7.
+	LeavesTombstone bool `protobuf:"varint,6,opt,name=leaves_tombstone,json=leavesTombstone,proto3" json:"leaves_tombstone,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Delete) Reset() {
@@ -895,6 +898,13 @@ func (x *Delete) GetPaged() bool {
 func (x *Delete) GetRemoves() bool {
 	if x != nil {
 		return x.Removes
+	}
+	return false
+}
+
+func (x *Delete) GetLeavesTombstone() bool {
+	if x != nil {
+		return x.LeavesTombstone
 	}
 	return false
 }
@@ -2660,7 +2670,7 @@ type Result struct {
 	Number int64 `protobuf:"varint,5,opt,name=number,proto3" json:"number,omitempty"`
 	// For a Get, the remaining TTL in ms. 0 if the key never expires.
 	TtlMs uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// For a Delete, the number of deleted keys.
+	// For a Delete, the number of deleted keys. For a Get, 1 if the key is that of a deleted device.
 	Deleted uint64 `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// For a Delete with `paged`: true if keys may remain.
 	More bool `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
@@ -2676,7 +2686,11 @@ type Result struct {
 	// The results of a GetMany or PutMany on a stream.
 	Many *ManyResults `protobuf:"bytes,13,opt,name=many,proto3" json:"many,omitempty"`
 	// Internal: the result of a Take.
-	Changes       *ChangePage `protobuf:"bytes,14,opt,name=changes,proto3" json:"changes,omitempty"`
+	Changes *ChangePage `protobuf:"bytes,14,opt,name=changes,proto3" json:"changes,omitempty"`
+	// The results of the operations with these names.
+	GetDevice     *DevicesGetResponse    `protobuf:"bytes,15,opt,name=get_device,json=getDevice,proto3" json:"get_device,omitempty"`
+	UpdateDevice  *DevicesUpdateResponse `protobuf:"bytes,16,opt,name=update_device,json=updateDevice,proto3" json:"update_device,omitempty"`
+	DeleteDevice  *DevicesDeleteResponse `protobuf:"bytes,17,opt,name=delete_device,json=deleteDevice,proto3" json:"delete_device,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2805,6 +2819,27 @@ func (x *Result) GetMany() *ManyResults {
 func (x *Result) GetChanges() *ChangePage {
 	if x != nil {
 		return x.Changes
+	}
+	return nil
+}
+
+func (x *Result) GetGetDevice() *DevicesGetResponse {
+	if x != nil {
+		return x.GetDevice
+	}
+	return nil
+}
+
+func (x *Result) GetUpdateDevice() *DevicesUpdateResponse {
+	if x != nil {
+		return x.UpdateDevice
+	}
+	return nil
+}
+
+func (x *Result) GetDeleteDevice() *DevicesDeleteResponse {
+	if x != nil {
+		return x.DeleteDevice
 	}
 	return nil
 }
@@ -4690,6 +4725,9 @@ type Operation struct {
 	//	*Operation_Txn
 	//	*Operation_GetMany
 	//	*Operation_PutMany
+	//	*Operation_GetDevice
+	//	*Operation_UpdateDevice
+	//	*Operation_DeleteDevice
 	//	*Operation_Take
 	//	*Operation_Confirm
 	//	*Operation_MirrorStep
@@ -4874,6 +4912,33 @@ func (x *Operation) GetPutMany() *PutMany {
 	return nil
 }
 
+func (x *Operation) GetGetDevice() *DevicesGetRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_GetDevice); ok {
+			return x.GetDevice
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetUpdateDevice() *DevicesUpdateRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_UpdateDevice); ok {
+			return x.UpdateDevice
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetDeleteDevice() *DevicesDeleteRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_DeleteDevice); ok {
+			return x.DeleteDevice
+		}
+	}
+	return nil
+}
+
 func (x *Operation) GetTake() *Take {
 	if x != nil {
 		if x, ok := x.Kind.(*Operation_Take); ok {
@@ -4946,6 +5011,22 @@ type Operation_PutMany struct {
 	PutMany *PutMany `protobuf:"bytes,17,opt,name=put_many,json=putMany,proto3,oneof"`
 }
 
+type Operation_GetDevice struct {
+	// The calls Devices.Get, Update and Delete, with the same permissions. Leave out `key` and `not_after_ms`. The
+	// namespace and the session token are those of the frame, and `with_documents` is not possible. In a session, an
+	// update needs `request_id` and a delete `created_ms`: these make a retry count once, and its sequence and bytes
+	// may differ. See Welcome.takes_devices.
+	GetDevice *DevicesGetRequest `protobuf:"bytes,25,opt,name=get_device,json=getDevice,proto3,oneof"`
+}
+
+type Operation_UpdateDevice struct {
+	UpdateDevice *DevicesUpdateRequest `protobuf:"bytes,26,opt,name=update_device,json=updateDevice,proto3,oneof"`
+}
+
+type Operation_DeleteDevice struct {
+	DeleteDevice *DevicesDeleteRequest `protobuf:"bytes,27,opt,name=delete_device,json=deleteDevice,proto3,oneof"`
+}
+
 type Operation_Take struct {
 	// Internal: only nodes send `take`, `confirm` and `mirror_step`.
 	Take *Take `protobuf:"bytes,18,opt,name=take,proto3,oneof"`
@@ -4978,6 +5059,12 @@ func (*Operation_Txn) isOperation_Kind() {}
 func (*Operation_GetMany) isOperation_Kind() {}
 
 func (*Operation_PutMany) isOperation_Kind() {}
+
+func (*Operation_GetDevice) isOperation_Kind() {}
+
+func (*Operation_UpdateDevice) isOperation_Kind() {}
+
+func (*Operation_DeleteDevice) isOperation_Kind() {}
 
 func (*Operation_Take) isOperation_Kind() {}
 
@@ -5309,7 +5396,9 @@ type Welcome struct {
 	// Whether the node records spans, and so reads StreamRequest.traces.
 	TakesTraces bool `protobuf:"varint,13,opt,name=takes_traces,json=takesTraces,proto3" json:"takes_traces,omitempty"`
 	// Whether the node supports StreamRequest.forward.
-	Forwards      bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
+	Forwards bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
+	// Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices.
+	TakesDevices  bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5438,6 +5527,13 @@ func (x *Welcome) GetTakesTraces() bool {
 func (x *Welcome) GetForwards() bool {
 	if x != nil {
 		return x.Forwards
+	}
+	return false
+}
+
+func (x *Welcome) GetTakesDevices() bool {
+	if x != nil {
+		return x.TakesDevices
 	}
 	return false
 }
@@ -7340,7 +7436,7 @@ var File_holdfast_v1_cache_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
-	"\x17holdfast/v1/cache.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/types.proto\"\\\n" +
+	"\x17holdfast/v1/cache.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\x1a\x17holdfast/v1/types.proto\"\\\n" +
 	"\x03Key\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x12\x1b\n" +
@@ -7401,14 +7497,15 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"request_id\x18\a \x01(\v2\x16.holdfast.v1.RequestIdR\trequestIdB\x0e\n" +
 	"\f_prefix_textB\r\n" +
 	"\v_start_textB\v\n" +
-	"\t_end_text\"\xc4\x01\n" +
+	"\t_end_text\"\xef\x01\n" +
 	"\x06Delete\x12$\n" +
 	"\vif_revision\x18\x01 \x01(\x04H\x00R\n" +
 	"ifRevision\x88\x01\x01\x12'\n" +
 	"\x0freturn_previous\x18\x02 \x01(\bR\x0ereturnPrevious\x12+\n" +
 	"\x05range\x18\x03 \x01(\v2\x15.holdfast.v1.KeyRangeR\x05range\x12\x14\n" +
 	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x18\n" +
-	"\aremoves\x18\x05 \x01(\bR\aremovesB\x0e\n" +
+	"\aremoves\x18\x05 \x01(\bR\aremoves\x12)\n" +
+	"\x10leaves_tombstone\x18\x06 \x01(\bR\x0fleavesTombstoneB\x0e\n" +
 	"\f_if_revision\"\xa3\x02\n" +
 	"\x0eDeleteResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1a\n" +
@@ -7550,7 +7647,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0fPutManyResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12-\n" +
 	"\aresults\x18\x02 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\rR\x06failed\"\xe9\x03\n" +
+	"\x06failed\x18\x03 \x01(\rR\x06failed\"\xbb\x05\n" +
 	"\x06Result\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12(\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.holdfast.v1.ErrorR\x05error\x12\x1a\n" +
@@ -7567,7 +7664,11 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"value_text\x18\f \x01(\tH\x01R\tvalueText\x88\x01\x01\x12,\n" +
 	"\x04many\x18\r \x01(\v2\x18.holdfast.v1.ManyResultsR\x04many\x121\n" +
-	"\achanges\x18\x0e \x01(\v2\x17.holdfast.v1.ChangePageR\achangesB\b\n" +
+	"\achanges\x18\x0e \x01(\v2\x17.holdfast.v1.ChangePageR\achanges\x12>\n" +
+	"\n" +
+	"get_device\x18\x0f \x01(\v2\x1f.holdfast.v1.DevicesGetResponseR\tgetDevice\x12G\n" +
+	"\rupdate_device\x18\x10 \x01(\v2\".holdfast.v1.DevicesUpdateResponseR\fupdateDevice\x12G\n" +
+	"\rdelete_device\x18\x11 \x01(\v2\".holdfast.v1.DevicesDeleteResponseR\fdeleteDeviceB\b\n" +
 	"\x06_valueB\r\n" +
 	"\v_value_text\"\xca\x01\n" +
 	"\n" +
@@ -7720,7 +7821,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04text\x18\x0f \x01(\bR\x04text\"9\n" +
 	"\x05Hello\x12\x18\n" +
 	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
-	"\x06client\x18\x02 \x01(\tR\x06client\"\x9b\a\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\"\xf0\b\n" +
 	"\tOperation\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12 \n" +
@@ -7742,7 +7843,11 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04scan\x18\x0e \x01(\v2\x11.holdfast.v1.ScanH\x00R\x04scan\x12$\n" +
 	"\x03txn\x18\x0f \x01(\v2\x10.holdfast.v1.TxnH\x00R\x03txn\x121\n" +
 	"\bget_many\x18\x10 \x01(\v2\x14.holdfast.v1.GetManyH\x00R\agetMany\x121\n" +
-	"\bput_many\x18\x11 \x01(\v2\x14.holdfast.v1.PutManyH\x00R\aputMany\x12'\n" +
+	"\bput_many\x18\x11 \x01(\v2\x14.holdfast.v1.PutManyH\x00R\aputMany\x12?\n" +
+	"\n" +
+	"get_device\x18\x19 \x01(\v2\x1e.holdfast.v1.DevicesGetRequestH\x00R\tgetDevice\x12H\n" +
+	"\rupdate_device\x18\x1a \x01(\v2!.holdfast.v1.DevicesUpdateRequestH\x00R\fupdateDevice\x12H\n" +
+	"\rdelete_device\x18\x1b \x01(\v2!.holdfast.v1.DevicesDeleteRequestH\x00R\fdeleteDevice\x12'\n" +
 	"\x04take\x18\x12 \x01(\v2\x11.holdfast.v1.TakeH\x00R\x04take\x120\n" +
 	"\aconfirm\x18\x13 \x01(\v2\x14.holdfast.v1.ConfirmH\x00R\aconfirm\x12:\n" +
 	"\vmirror_step\x18\x18 \x01(\v2\x17.holdfast.v1.MirrorStepH\x00R\n" +
@@ -7772,7 +7877,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\aanswers\x18\x02 \x03(\v2\x14.holdfast.v1.AnswersR\aanswers\x12\x18\n" +
 	"\agoodbye\x18\x03 \x01(\bR\agoodbye\x12\x12\n" +
 	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
-	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\"\x8d\x04\n" +
+	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\"\xb2\x04\n" +
 	"\aWelcome\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -7792,7 +7897,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"takes_tags\x18\v \x01(\bR\ttakesTags\x123\n" +
 	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
 	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\x12\x1a\n" +
-	"\bforwards\x18\x0e \x01(\bR\bforwards\"=\n" +
+	"\bforwards\x18\x0e \x01(\bR\bforwards\x12#\n" +
+	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\"=\n" +
 	"\n" +
 	"GroupStamp\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +
@@ -8093,9 +8199,15 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*Token)(nil),                 // 82: holdfast.v1.Token
 	(Level)(0),                    // 83: holdfast.v1.Level
 	(*Error)(nil),                 // 84: holdfast.v1.Error
-	(*TokenEntry)(nil),            // 85: holdfast.v1.TokenEntry
-	(*Shard)(nil),                 // 86: holdfast.v1.Shard
-	(*Mirror)(nil),                // 87: holdfast.v1.Mirror
+	(*DevicesGetResponse)(nil),    // 85: holdfast.v1.DevicesGetResponse
+	(*DevicesUpdateResponse)(nil), // 86: holdfast.v1.DevicesUpdateResponse
+	(*DevicesDeleteResponse)(nil), // 87: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetRequest)(nil),     // 88: holdfast.v1.DevicesGetRequest
+	(*DevicesUpdateRequest)(nil),  // 89: holdfast.v1.DevicesUpdateRequest
+	(*DevicesDeleteRequest)(nil),  // 90: holdfast.v1.DevicesDeleteRequest
+	(*TokenEntry)(nil),            // 91: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 92: holdfast.v1.Shard
+	(*Mirror)(nil),                // 93: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	2,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
@@ -8149,127 +8261,133 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	43,  // 48: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
 	65,  // 49: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
 	78,  // 50: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
-	36,  // 51: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
-	39,  // 52: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
-	50,  // 53: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
-	37,  // 54: holdfast.v1.Txn.compares:type_name -> holdfast.v1.Compare
-	38,  // 55: holdfast.v1.Txn.then:type_name -> holdfast.v1.TxnOperation
-	38,  // 56: holdfast.v1.Txn.otherwise:type_name -> holdfast.v1.TxnOperation
-	4,   // 57: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.Get
-	7,   // 58: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.Put
-	10,  // 59: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.Delete
-	16,  // 60: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.Increment
-	19,  // 61: holdfast.v1.TxnOperation.touch:type_name -> holdfast.v1.Touch
-	40,  // 62: holdfast.v1.TxnText.compares:type_name -> holdfast.v1.CompareText
-	41,  // 63: holdfast.v1.TxnText.then:type_name -> holdfast.v1.TxnOperationText
-	41,  // 64: holdfast.v1.TxnText.otherwise:type_name -> holdfast.v1.TxnOperationText
-	4,   // 65: holdfast.v1.TxnOperationText.get:type_name -> holdfast.v1.Get
-	7,   // 66: holdfast.v1.TxnOperationText.put:type_name -> holdfast.v1.Put
-	10,  // 67: holdfast.v1.TxnOperationText.delete:type_name -> holdfast.v1.Delete
-	16,  // 68: holdfast.v1.TxnOperationText.increment:type_name -> holdfast.v1.Increment
-	19,  // 69: holdfast.v1.TxnOperationText.touch:type_name -> holdfast.v1.Touch
-	22,  // 70: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	43,  // 71: holdfast.v1.TxnResponse.result:type_name -> holdfast.v1.TxnResult
-	34,  // 72: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
-	46,  // 73: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
-	28,  // 74: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	82,  // 75: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
-	0,   // 76: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
-	2,   // 77: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
-	49,  // 78: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
-	46,  // 79: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
-	2,   // 80: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
-	54,  // 81: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
-	55,  // 82: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	82,  // 83: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	58,  // 84: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
-	39,  // 85: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
-	4,   // 86: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
-	7,   // 87: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
-	10,  // 88: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
-	13,  // 89: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	16,  // 90: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
-	19,  // 91: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
-	24,  // 92: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
-	36,  // 93: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	56,  // 94: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	57,  // 95: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	77,  // 96: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	79,  // 97: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	80,  // 98: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	4,   // 99: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	60,  // 100: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	64,  // 101: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	62,  // 102: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	70,  // 103: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	61,  // 104: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	62,  // 105: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	63,  // 106: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	34,  // 107: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	85,  // 108: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	83,  // 109: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	84,  // 110: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	0,   // 111: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
-	28,  // 112: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	69,  // 113: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
-	28,  // 114: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	86,  // 115: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	72,  // 116: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	74,  // 117: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	75,  // 118: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	25,  // 119: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	73,  // 120: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	46,  // 121: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	73,  // 122: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	84,  // 123: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	76,  // 124: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	85,  // 125: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
-	28,  // 126: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	66,  // 127: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	28,  // 128: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	28,  // 129: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	67,  // 130: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	1,   // 131: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	28,  // 132: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	87,  // 133: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	66,  // 134: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	66,  // 135: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	68,  // 136: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	3,   // 137: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	6,   // 138: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	9,   // 139: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	12,  // 140: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	15,  // 141: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	18,  // 142: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	23,  // 143: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	35,  // 144: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	29,  // 145: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	31,  // 146: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	47,  // 147: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	51,  // 148: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	53,  // 149: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	44,  // 150: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	71,  // 151: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	5,   // 152: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	8,   // 153: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	11,  // 154: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	14,  // 155: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	17,  // 156: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	20,  // 157: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	26,  // 158: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	42,  // 159: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	30,  // 160: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	33,  // 161: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	48,  // 162: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	52,  // 163: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	59,  // 164: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	45,  // 165: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	76,  // 166: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	152, // [152:167] is the sub-list for method output_type
-	137, // [137:152] is the sub-list for method input_type
-	137, // [137:137] is the sub-list for extension type_name
-	137, // [137:137] is the sub-list for extension extendee
-	0,   // [0:137] is the sub-list for field type_name
+	85,  // 51: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
+	86,  // 52: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
+	87,  // 53: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
+	36,  // 54: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
+	39,  // 55: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
+	50,  // 56: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
+	37,  // 57: holdfast.v1.Txn.compares:type_name -> holdfast.v1.Compare
+	38,  // 58: holdfast.v1.Txn.then:type_name -> holdfast.v1.TxnOperation
+	38,  // 59: holdfast.v1.Txn.otherwise:type_name -> holdfast.v1.TxnOperation
+	4,   // 60: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.Get
+	7,   // 61: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.Put
+	10,  // 62: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.Delete
+	16,  // 63: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.Increment
+	19,  // 64: holdfast.v1.TxnOperation.touch:type_name -> holdfast.v1.Touch
+	40,  // 65: holdfast.v1.TxnText.compares:type_name -> holdfast.v1.CompareText
+	41,  // 66: holdfast.v1.TxnText.then:type_name -> holdfast.v1.TxnOperationText
+	41,  // 67: holdfast.v1.TxnText.otherwise:type_name -> holdfast.v1.TxnOperationText
+	4,   // 68: holdfast.v1.TxnOperationText.get:type_name -> holdfast.v1.Get
+	7,   // 69: holdfast.v1.TxnOperationText.put:type_name -> holdfast.v1.Put
+	10,  // 70: holdfast.v1.TxnOperationText.delete:type_name -> holdfast.v1.Delete
+	16,  // 71: holdfast.v1.TxnOperationText.increment:type_name -> holdfast.v1.Increment
+	19,  // 72: holdfast.v1.TxnOperationText.touch:type_name -> holdfast.v1.Touch
+	22,  // 73: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	43,  // 74: holdfast.v1.TxnResponse.result:type_name -> holdfast.v1.TxnResult
+	34,  // 75: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
+	46,  // 76: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
+	28,  // 77: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
+	82,  // 78: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	0,   // 79: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
+	2,   // 80: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
+	49,  // 81: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
+	46,  // 82: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
+	2,   // 83: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
+	54,  // 84: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
+	55,  // 85: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
+	82,  // 86: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	58,  // 87: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	39,  // 88: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
+	4,   // 89: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
+	7,   // 90: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
+	10,  // 91: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
+	13,  // 92: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
+	16,  // 93: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
+	19,  // 94: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
+	24,  // 95: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
+	36,  // 96: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
+	56,  // 97: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	57,  // 98: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	88,  // 99: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
+	89,  // 100: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
+	90,  // 101: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
+	77,  // 102: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	79,  // 103: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	80,  // 104: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	4,   // 105: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	60,  // 106: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	64,  // 107: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	62,  // 108: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	70,  // 109: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	61,  // 110: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	62,  // 111: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	63,  // 112: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	34,  // 113: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	91,  // 114: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	83,  // 115: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	84,  // 116: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	0,   // 117: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
+	28,  // 118: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
+	69,  // 119: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	28,  // 120: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	92,  // 121: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	72,  // 122: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	74,  // 123: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	75,  // 124: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	25,  // 125: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	73,  // 126: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	46,  // 127: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	73,  // 128: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	84,  // 129: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	76,  // 130: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	91,  // 131: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	28,  // 132: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	66,  // 133: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	28,  // 134: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	28,  // 135: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	67,  // 136: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	1,   // 137: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	28,  // 138: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	93,  // 139: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	66,  // 140: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	66,  // 141: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	68,  // 142: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	3,   // 143: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	6,   // 144: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	9,   // 145: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	12,  // 146: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	15,  // 147: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	18,  // 148: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	23,  // 149: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	35,  // 150: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	29,  // 151: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	31,  // 152: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	47,  // 153: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	51,  // 154: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	53,  // 155: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	44,  // 156: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	71,  // 157: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	5,   // 158: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	8,   // 159: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	11,  // 160: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	14,  // 161: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	17,  // 162: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	20,  // 163: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	26,  // 164: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	42,  // 165: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	30,  // 166: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	33,  // 167: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	48,  // 168: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	52,  // 169: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	59,  // 170: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	45,  // 171: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	76,  // 172: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	158, // [158:173] is the sub-list for method output_type
+	143, // [143:158] is the sub-list for method input_type
+	143, // [143:143] is the sub-list for extension type_name
+	143, // [143:143] is the sub-list for extension extendee
+	0,   // [0:143] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -8277,6 +8395,7 @@ func file_holdfast_v1_cache_proto_init() {
 	if File_holdfast_v1_cache_proto != nil {
 		return
 	}
+	file_holdfast_v1_devices_proto_init()
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_cache_proto_msgTypes[0].OneofWrappers = []any{
 		(*Key_Key)(nil),
@@ -8337,6 +8456,9 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_Txn)(nil),
 		(*Operation_GetMany)(nil),
 		(*Operation_PutMany)(nil),
+		(*Operation_GetDevice)(nil),
+		(*Operation_UpdateDevice)(nil),
+		(*Operation_DeleteDevice)(nil),
 		(*Operation_Take)(nil),
 		(*Operation_Confirm)(nil),
 		(*Operation_MirrorStep)(nil),

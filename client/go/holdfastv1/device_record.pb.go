@@ -51,8 +51,12 @@ type DeviceRecord struct {
 	// See DeviceDocument.
 	HiddenVersions uint32 `protobuf:"varint,14,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
 	// Oldest first.
-	Marks         []*DeviceRecord_Mark     `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
-	Connection    *DeviceRecord_Connection `protobuf:"bytes,16,opt,name=connection,proto3" json:"connection,omitempty"`
+	Marks      []*DeviceRecord_Mark     `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
+	Connection *DeviceRecord_Connection `protobuf:"bytes,16,opt,name=connection,proto3" json:"connection,omitempty"`
+	// Level 7. See DeviceDocument.
+	RowVersion *uint64 `protobuf:"varint,17,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
+	// Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision.
+	RowRevision   *uint64 `protobuf:"varint,18,opt,name=row_revision,json=rowRevision,proto3,oneof" json:"row_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -192,6 +196,20 @@ func (x *DeviceRecord) GetConnection() *DeviceRecord_Connection {
 	return nil
 }
 
+func (x *DeviceRecord) GetRowVersion() uint64 {
+	if x != nil && x.RowVersion != nil {
+		return *x.RowVersion
+	}
+	return 0
+}
+
+func (x *DeviceRecord) GetRowRevision() uint64 {
+	if x != nil && x.RowRevision != nil {
+		return *x.RowRevision
+	}
+	return 0
+}
+
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
 type DeviceSearch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -266,7 +284,8 @@ func (x *DeviceSearch) GetRun() uint64 {
 
 type DeviceRecord_Section struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Json  string                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
+	// Empty: the section was never written.
+	Json string `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
 	// A JSON array of the paths of deleted fields, each an array of names. Empty: none.
 	Deleted string `protobuf:"bytes,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// For each field in the order of `json`, then for each deleted one: an index of `revisions` and `times_ms`.
@@ -824,7 +843,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xa9\x0f\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x98\x10\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -845,7 +864,10 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x05marks\x18\x0f \x03(\v2\x1e.holdfast.v1.DeviceRecord.MarkR\x05marks\x12D\n" +
 	"\n" +
 	"connection\x18\x10 \x01(\v2$.holdfast.v1.DeviceRecord.ConnectionR\n" +
-	"connection\x1a\x9e\x01\n" +
+	"connection\x12$\n" +
+	"\vrow_version\x18\x11 \x01(\x04H\x01R\n" +
+	"rowVersion\x88\x01\x01\x12&\n" +
+	"\frow_revision\x18\x12 \x01(\x04H\x02R\vrowRevision\x88\x01\x01\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +
@@ -904,7 +926,9 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\twas_brief\x18\b \x01(\bH\x00R\bwasBrief\x88\x01\x01B\f\n" +
 	"\n" +
 	"_was_briefB\v\n" +
-	"\t_heard_msJ\x04\b\a\x10\b\"\x82\x01\n" +
+	"\t_heard_msB\x0e\n" +
+	"\f_row_versionB\x0f\n" +
+	"\r_row_revisionJ\x04\b\a\x10\b\"\x82\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +

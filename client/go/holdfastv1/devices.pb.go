@@ -79,7 +79,7 @@ func (x DeviceConnectionEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceConnectionEvent_Kind.Descriptor instead.
 func (DeviceConnectionEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type DevicesImportResponse_Result int32
@@ -138,7 +138,7 @@ func (x DevicesImportResponse_Result) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DevicesImportResponse_Result.Descriptor instead.
 func (DevicesImportResponse_Result) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10, 0}
 }
 
 // The read level, with the same meanings as holdfast.v1.Level in types.proto.
@@ -194,7 +194,60 @@ func (x DevicesGetRequest_Level) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DevicesGetRequest_Level.Descriptor instead.
 func (DevicesGetRequest_Level) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11, 0}
+}
+
+// Which parts of the document to return. Nodes of 0.5.0 and earlier always return all of them.
+type DevicesGetRequest_View int32
+
+const (
+	// Everything.
+	DevicesGetRequest_VIEW_UNSPECIFIED DevicesGetRequest_View = 0
+	// Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest.
+	DevicesGetRequest_VIEW_DESIRED DevicesGetRequest_View = 1
+	// Everything but `fields`, `rollouts` and `connection`.
+	DevicesGetRequest_VIEW_VALUES DevicesGetRequest_View = 2
+)
+
+// Enum value maps for DevicesGetRequest_View.
+var (
+	DevicesGetRequest_View_name = map[int32]string{
+		0: "VIEW_UNSPECIFIED",
+		1: "VIEW_DESIRED",
+		2: "VIEW_VALUES",
+	}
+	DevicesGetRequest_View_value = map[string]int32{
+		"VIEW_UNSPECIFIED": 0,
+		"VIEW_DESIRED":     1,
+		"VIEW_VALUES":      2,
+	}
+)
+
+func (x DevicesGetRequest_View) Enum() *DevicesGetRequest_View {
+	p := new(DevicesGetRequest_View)
+	*p = x
+	return p
+}
+
+func (x DevicesGetRequest_View) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DevicesGetRequest_View) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_devices_proto_enumTypes[3].Descriptor()
+}
+
+func (DevicesGetRequest_View) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_devices_proto_enumTypes[3]
+}
+
+func (x DevicesGetRequest_View) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DevicesGetRequest_View.Descriptor instead.
+func (DevicesGetRequest_View) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11, 1}
 }
 
 type DeviceDoubt_Kind int32
@@ -243,11 +296,11 @@ func (x DeviceDoubt_Kind) String() string {
 }
 
 func (DeviceDoubt_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_devices_proto_enumTypes[3].Descriptor()
+	return file_holdfast_v1_devices_proto_enumTypes[4].Descriptor()
 }
 
 func (DeviceDoubt_Kind) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_devices_proto_enumTypes[3]
+	return &file_holdfast_v1_devices_proto_enumTypes[4]
 }
 
 func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
@@ -256,7 +309,7 @@ func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceDoubt_Kind.Descriptor instead.
 func (DeviceDoubt_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type DevicesUpdateRequest struct {
@@ -314,7 +367,10 @@ type DevicesUpdateRequest struct {
 	// there is no document. Needs feature level 5.
 	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
-	WithToken     bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	WithToken bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	// Replaces all of `desired` with a row of your database, unless the document has a newer version of that row. Send it
+	// without any patch. A device may not set it. Needs feature level 7; earlier nodes refuse the update.
+	Row           *DeviceRow `protobuf:"bytes,20,opt,name=row,proto3" json:"row,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -482,6 +538,68 @@ func (x *DevicesUpdateRequest) GetWithToken() bool {
 	return false
 }
 
+func (x *DevicesUpdateRequest) GetRow() *DeviceRow {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+// The settings of a device whose source of truth is a database.
+type DeviceRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A number that rises with each change of the row, including its deletion and a later insert. Required.
+	Version *uint64 `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	// All settings, as a JSON object. For a deleted row, send "{}". Required.
+	Desired       string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRow) Reset() {
+	*x = DeviceRow{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRow) ProtoMessage() {}
+
+func (x *DeviceRow) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRow.ProtoReflect.Descriptor instead.
+func (*DeviceRow) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DeviceRow) GetVersion() uint64 {
+	if x != nil && x.Version != nil {
+		return *x.Version
+	}
+	return 0
+}
+
+func (x *DeviceRow) GetDesired() string {
+	if x != nil {
+		return x.Desired
+	}
+	return ""
+}
+
 // What an MQTT bridge has seen of a device's connection. See docs/design/devices.md.
 type DeviceConnectionNote struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -509,7 +627,7 @@ type DeviceConnectionNote struct {
 
 func (x *DeviceConnectionNote) Reset() {
 	*x = DeviceConnectionNote{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +639,7 @@ func (x *DeviceConnectionNote) String() string {
 func (*DeviceConnectionNote) ProtoMessage() {}
 
 func (x *DeviceConnectionNote) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +652,7 @@ func (x *DeviceConnectionNote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceConnectionNote.ProtoReflect.Descriptor instead.
 func (*DeviceConnectionNote) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{1}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *DeviceConnectionNote) GetRun() uint64 {
@@ -609,7 +727,7 @@ type DeviceConnectionEvent struct {
 
 func (x *DeviceConnectionEvent) Reset() {
 	*x = DeviceConnectionEvent{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +739,7 @@ func (x *DeviceConnectionEvent) String() string {
 func (*DeviceConnectionEvent) ProtoMessage() {}
 
 func (x *DeviceConnectionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +752,7 @@ func (x *DeviceConnectionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceConnectionEvent.ProtoReflect.Descriptor instead.
 func (*DeviceConnectionEvent) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DeviceConnectionEvent) GetKind() DeviceConnectionEvent_Kind {
@@ -684,14 +802,16 @@ type DevicesUpdateResponse struct {
 	// With `with_documents`, the document after the update.
 	Current *DeviceDocument `protobuf:"bytes,7,opt,name=current,proto3" json:"current,omitempty"`
 	// The session token, if the request set `with_token`.
-	Token         []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
+	Token []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
+	// True if the document has a newer version of the request's `row`, and was therefore left unchanged.
+	Superseded    bool `protobuf:"varint,9,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesUpdateResponse) Reset() {
 	*x = DevicesUpdateResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -703,7 +823,7 @@ func (x *DevicesUpdateResponse) String() string {
 func (*DevicesUpdateResponse) ProtoMessage() {}
 
 func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,7 +836,7 @@ func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesUpdateResponse.ProtoReflect.Descriptor instead.
 func (*DevicesUpdateResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DevicesUpdateResponse) GetRevision() uint64 {
@@ -775,6 +895,13 @@ func (x *DevicesUpdateResponse) GetToken() []byte {
 	return nil
 }
 
+func (x *DevicesUpdateResponse) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
 // What an update has changed.
 type DeviceChanges struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -792,7 +919,7 @@ type DeviceChanges struct {
 
 func (x *DeviceChanges) Reset() {
 	*x = DeviceChanges{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +931,7 @@ func (x *DeviceChanges) String() string {
 func (*DeviceChanges) ProtoMessage() {}
 
 func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +944,7 @@ func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceChanges.ProtoReflect.Descriptor instead.
 func (*DeviceChanges) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DeviceChanges) GetDesired() string {
@@ -864,7 +991,7 @@ type DevicesHistoryRequest struct {
 
 func (x *DevicesHistoryRequest) Reset() {
 	*x = DevicesHistoryRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +1003,7 @@ func (x *DevicesHistoryRequest) String() string {
 func (*DevicesHistoryRequest) ProtoMessage() {}
 
 func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +1016,7 @@ func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryRequest.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DevicesHistoryRequest) GetNamespace() string {
@@ -932,7 +1059,7 @@ type DevicesHistoryResponse struct {
 
 func (x *DevicesHistoryResponse) Reset() {
 	*x = DevicesHistoryResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1071,7 @@ func (x *DevicesHistoryResponse) String() string {
 func (*DevicesHistoryResponse) ProtoMessage() {}
 
 func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1084,7 @@ func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryResponse.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DevicesHistoryResponse) GetChanges() []*DeviceFieldChange {
@@ -1000,7 +1127,7 @@ type DeviceFieldChange struct {
 
 func (x *DeviceFieldChange) Reset() {
 	*x = DeviceFieldChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1139,7 @@ func (x *DeviceFieldChange) String() string {
 func (*DeviceFieldChange) ProtoMessage() {}
 
 func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1152,7 @@ func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceFieldChange.ProtoReflect.Descriptor instead.
 func (*DeviceFieldChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeviceFieldChange) GetRevision() uint64 {
@@ -1116,7 +1243,7 @@ type DevicesImportRequest struct {
 
 func (x *DevicesImportRequest) Reset() {
 	*x = DevicesImportRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1255,7 @@ func (x *DevicesImportRequest) String() string {
 func (*DevicesImportRequest) ProtoMessage() {}
 
 func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1268,7 @@ func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportRequest.ProtoReflect.Descriptor instead.
 func (*DevicesImportRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DevicesImportRequest) GetNamespace() string {
@@ -1204,7 +1331,7 @@ type DevicesImportResponse struct {
 
 func (x *DevicesImportResponse) Reset() {
 	*x = DevicesImportResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1343,7 @@ func (x *DevicesImportResponse) String() string {
 func (*DevicesImportResponse) ProtoMessage() {}
 
 func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1356,7 @@ func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportResponse.ProtoReflect.Descriptor instead.
 func (*DevicesImportResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DevicesImportResponse) GetResult() DevicesImportResponse_Result {
@@ -1261,6 +1388,8 @@ type DevicesGetRequest struct {
 	Token []byte `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	// Default: everything.
+	View DevicesGetRequest_View `protobuf:"varint,7,opt,name=view,proto3,enum=holdfast.v1.DevicesGetRequest_View" json:"view,omitempty"`
 	// Set this if you pass the settings on to the device. Rollouts then count the device as having fetched them, as they
 	// do after a Sync, a Watch of `desired` or the device's own Get. Needs the same permissions as Sync.
 	Fetch bool `protobuf:"varint,15,opt,name=fetch,proto3" json:"fetch,omitempty"`
@@ -1272,7 +1401,7 @@ type DevicesGetRequest struct {
 
 func (x *DevicesGetRequest) Reset() {
 	*x = DevicesGetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1413,7 @@ func (x *DevicesGetRequest) String() string {
 func (*DevicesGetRequest) ProtoMessage() {}
 
 func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1426,7 @@ func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DevicesGetRequest) GetNamespace() string {
@@ -1342,6 +1471,13 @@ func (x *DevicesGetRequest) GetWithToken() bool {
 	return false
 }
 
+func (x *DevicesGetRequest) GetView() DevicesGetRequest_View {
+	if x != nil {
+		return x.View
+	}
+	return DevicesGetRequest_VIEW_UNSPECIFIED
+}
+
 func (x *DevicesGetRequest) GetFetch() bool {
 	if x != nil {
 		return x.Fetch
@@ -1370,7 +1506,7 @@ type DevicesGetResponse struct {
 
 func (x *DevicesGetResponse) Reset() {
 	*x = DevicesGetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1518,7 @@ func (x *DevicesGetResponse) String() string {
 func (*DevicesGetResponse) ProtoMessage() {}
 
 func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1531,7 @@ func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DevicesGetResponse) GetDocument() *DeviceDocument {
@@ -1447,6 +1583,8 @@ type DeviceDocument struct {
 	Version uint32 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	// The number of versions that changed only labels. MQTT devices see `version` minus this number.
 	HiddenVersions uint32 `protobuf:"varint,9,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
+	// The highest DeviceRow.version that the document has received. Absent if it has received none.
+	RowVersion *uint64 `protobuf:"varint,10,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
 	// True if a rollout is waiting for the device to fetch its settings.
 	Unfetched bool `protobuf:"varint,15,opt,name=unfetched,proto3" json:"unfetched,omitempty"`
 	// Maps a JSON Pointer into `desired` to the rollout that set or deleted that field, and whose undo would revert it.
@@ -1465,7 +1603,7 @@ type DeviceDocument struct {
 
 func (x *DeviceDocument) Reset() {
 	*x = DeviceDocument{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1615,7 @@ func (x *DeviceDocument) String() string {
 func (*DeviceDocument) ProtoMessage() {}
 
 func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1628,7 @@ func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDocument.ProtoReflect.Descriptor instead.
 func (*DeviceDocument) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeviceDocument) GetDevice() string {
@@ -1556,6 +1694,13 @@ func (x *DeviceDocument) GetHiddenVersions() uint32 {
 	return 0
 }
 
+func (x *DeviceDocument) GetRowVersion() uint64 {
+	if x != nil && x.RowVersion != nil {
+		return *x.RowVersion
+	}
+	return 0
+}
+
 func (x *DeviceDocument) GetUnfetched() bool {
 	if x != nil {
 		return x.Unfetched
@@ -1606,7 +1751,7 @@ type DeviceConnection struct {
 
 func (x *DeviceConnection) Reset() {
 	*x = DeviceConnection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1763,7 @@ func (x *DeviceConnection) String() string {
 func (*DeviceConnection) ProtoMessage() {}
 
 func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1776,7 @@ func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceConnection.ProtoReflect.Descriptor instead.
 func (*DeviceConnection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeviceConnection) GetState() string {
@@ -1685,7 +1830,7 @@ type DeviceSection struct {
 
 func (x *DeviceSection) Reset() {
 	*x = DeviceSection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1842,7 @@ func (x *DeviceSection) String() string {
 func (*DeviceSection) ProtoMessage() {}
 
 func (x *DeviceSection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1855,7 @@ func (x *DeviceSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSection.ProtoReflect.Descriptor instead.
 func (*DeviceSection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeviceSection) GetJson() string {
@@ -1756,7 +1901,7 @@ type DeviceField struct {
 
 func (x *DeviceField) Reset() {
 	*x = DeviceField{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1913,7 @@ func (x *DeviceField) String() string {
 func (*DeviceField) ProtoMessage() {}
 
 func (x *DeviceField) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1926,7 @@ func (x *DeviceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceField.ProtoReflect.Descriptor instead.
 func (*DeviceField) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeviceField) GetPath() string {
@@ -1840,7 +1985,7 @@ type DeviceSelection struct {
 
 func (x *DeviceSelection) Reset() {
 	*x = DeviceSelection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1997,7 @@ func (x *DeviceSelection) String() string {
 func (*DeviceSelection) ProtoMessage() {}
 
 func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +2010,7 @@ func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSelection.ProtoReflect.Descriptor instead.
 func (*DeviceSelection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeviceSelection) GetPrefix() string {
@@ -1929,7 +2074,7 @@ type DevicesListRequest struct {
 
 func (x *DevicesListRequest) Reset() {
 	*x = DevicesListRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2086,7 @@ func (x *DevicesListRequest) String() string {
 func (*DevicesListRequest) ProtoMessage() {}
 
 func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2099,7 @@ func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListRequest.ProtoReflect.Descriptor instead.
 func (*DevicesListRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DevicesListRequest) GetNamespace() string {
@@ -2028,7 +2173,7 @@ type DevicesListResponse struct {
 
 func (x *DevicesListResponse) Reset() {
 	*x = DevicesListResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +2185,7 @@ func (x *DevicesListResponse) String() string {
 func (*DevicesListResponse) ProtoMessage() {}
 
 func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +2198,7 @@ func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListResponse.ProtoReflect.Descriptor instead.
 func (*DevicesListResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DevicesListResponse) GetDocuments() []*DeviceDocument {
@@ -2096,7 +2241,7 @@ type DevicesFindRequest struct {
 
 func (x *DevicesFindRequest) Reset() {
 	*x = DevicesFindRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2253,7 @@ func (x *DevicesFindRequest) String() string {
 func (*DevicesFindRequest) ProtoMessage() {}
 
 func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2266,7 @@ func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindRequest.ProtoReflect.Descriptor instead.
 func (*DevicesFindRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DevicesFindRequest) GetNamespace() string {
@@ -2174,7 +2319,7 @@ type DevicesFindResponse struct {
 
 func (x *DevicesFindResponse) Reset() {
 	*x = DevicesFindResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2331,7 @@ func (x *DevicesFindResponse) String() string {
 func (*DevicesFindResponse) ProtoMessage() {}
 
 func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2344,7 @@ func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindResponse.ProtoReflect.Descriptor instead.
 func (*DevicesFindResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DevicesFindResponse) GetDocuments() []*DeviceDocument {
@@ -2249,7 +2394,7 @@ type DeviceDoubt struct {
 
 func (x *DeviceDoubt) Reset() {
 	*x = DeviceDoubt{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2261,7 +2406,7 @@ func (x *DeviceDoubt) String() string {
 func (*DeviceDoubt) ProtoMessage() {}
 
 func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2274,7 +2419,7 @@ func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDoubt.ProtoReflect.Descriptor instead.
 func (*DeviceDoubt) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeviceDoubt) GetAbout() string {
@@ -2332,7 +2477,7 @@ type DevicesCountRequest struct {
 
 func (x *DevicesCountRequest) Reset() {
 	*x = DevicesCountRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2489,7 @@ func (x *DevicesCountRequest) String() string {
 func (*DevicesCountRequest) ProtoMessage() {}
 
 func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2502,7 @@ func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountRequest.ProtoReflect.Descriptor instead.
 func (*DevicesCountRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DevicesCountRequest) GetNamespace() string {
@@ -2413,7 +2558,7 @@ type DevicesCountResponse struct {
 
 func (x *DevicesCountResponse) Reset() {
 	*x = DevicesCountResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2570,7 @@ func (x *DevicesCountResponse) String() string {
 func (*DevicesCountResponse) ProtoMessage() {}
 
 func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2583,7 @@ func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DevicesCountResponse) GetTotal() uint64 {
@@ -2491,7 +2636,7 @@ type DevicesWatchFleetRequest struct {
 
 func (x *DevicesWatchFleetRequest) Reset() {
 	*x = DevicesWatchFleetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2648,7 @@ func (x *DevicesWatchFleetRequest) String() string {
 func (*DevicesWatchFleetRequest) ProtoMessage() {}
 
 func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2661,7 @@ func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DevicesWatchFleetRequest) GetNamespace() string {
@@ -2554,7 +2699,7 @@ type DevicesWatchFleetResponse struct {
 
 func (x *DevicesWatchFleetResponse) Reset() {
 	*x = DevicesWatchFleetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2711,7 @@ func (x *DevicesWatchFleetResponse) String() string {
 func (*DevicesWatchFleetResponse) ProtoMessage() {}
 
 func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2724,7 @@ func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DevicesWatchFleetResponse) GetChanges() []*FleetChange {
@@ -2619,7 +2764,7 @@ type FleetChange struct {
 
 func (x *FleetChange) Reset() {
 	*x = FleetChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2631,7 +2776,7 @@ func (x *FleetChange) String() string {
 func (*FleetChange) ProtoMessage() {}
 
 func (x *FleetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2644,7 +2789,7 @@ func (x *FleetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetChange.ProtoReflect.Descriptor instead.
 func (*FleetChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FleetChange) GetDevice() string {
@@ -2723,7 +2868,7 @@ type DevicesSyncRequest struct {
 
 func (x *DevicesSyncRequest) Reset() {
 	*x = DevicesSyncRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2880,7 @@ func (x *DevicesSyncRequest) String() string {
 func (*DevicesSyncRequest) ProtoMessage() {}
 
 func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2893,7 @@ func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSyncRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DevicesSyncRequest) GetNamespace() string {
@@ -2835,7 +2980,7 @@ type DevicesSyncResponse struct {
 
 func (x *DevicesSyncResponse) Reset() {
 	*x = DevicesSyncResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +2992,7 @@ func (x *DevicesSyncResponse) String() string {
 func (*DevicesSyncResponse) ProtoMessage() {}
 
 func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +3005,7 @@ func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSyncResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DevicesSyncResponse) GetPatch() string {
@@ -2923,7 +3068,7 @@ type DevicesWatchRequest struct {
 
 func (x *DevicesWatchRequest) Reset() {
 	*x = DevicesWatchRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3080,7 @@ func (x *DevicesWatchRequest) String() string {
 func (*DevicesWatchRequest) ProtoMessage() {}
 
 func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3093,7 @@ func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DevicesWatchRequest) GetNamespace() string {
@@ -2994,7 +3139,7 @@ type DevicesWatchResponse struct {
 	Point string `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
 	// True if `patch` contains the whole section. Discard your copy before you apply it.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
-	// True if the device has no document, so the section counts as empty. The watch continues.
+	// True if the device has no document. Keep your copy unless `full` is set too. The watch continues.
 	Missing bool `protobuf:"varint,4,opt,name=missing,proto3" json:"missing,omitempty"`
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
 	AgeMs uint32 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
@@ -3008,7 +3153,7 @@ type DevicesWatchResponse struct {
 
 func (x *DevicesWatchResponse) Reset() {
 	*x = DevicesWatchResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3165,7 @@ func (x *DevicesWatchResponse) String() string {
 func (*DevicesWatchResponse) ProtoMessage() {}
 
 func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3178,7 @@ func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DevicesWatchResponse) GetPatch() string {
@@ -3106,7 +3251,7 @@ type DevicesDeleteRequest struct {
 
 func (x *DevicesDeleteRequest) Reset() {
 	*x = DevicesDeleteRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3118,7 +3263,7 @@ func (x *DevicesDeleteRequest) String() string {
 func (*DevicesDeleteRequest) ProtoMessage() {}
 
 func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3131,7 +3276,7 @@ func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteRequest.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DevicesDeleteRequest) GetNamespace() string {
@@ -3190,7 +3335,7 @@ type DevicesDeleteResponse struct {
 
 func (x *DevicesDeleteResponse) Reset() {
 	*x = DevicesDeleteResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3202,7 +3347,7 @@ func (x *DevicesDeleteResponse) String() string {
 func (*DevicesDeleteResponse) ProtoMessage() {}
 
 func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3215,7 +3360,7 @@ func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteResponse.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DevicesDeleteResponse) GetDeleted() bool {
@@ -3249,7 +3394,7 @@ type DevicesGetSchemaRequest struct {
 
 func (x *DevicesGetSchemaRequest) Reset() {
 	*x = DevicesGetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3261,7 +3406,7 @@ func (x *DevicesGetSchemaRequest) String() string {
 func (*DevicesGetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3274,7 +3419,7 @@ func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DevicesGetSchemaRequest) GetNamespace() string {
@@ -3294,7 +3439,7 @@ type DevicesGetSchemaResponse struct {
 
 func (x *DevicesGetSchemaResponse) Reset() {
 	*x = DevicesGetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3306,7 +3451,7 @@ func (x *DevicesGetSchemaResponse) String() string {
 func (*DevicesGetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3319,7 +3464,7 @@ func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DevicesGetSchemaResponse) GetSchema() string {
@@ -3342,7 +3487,7 @@ type DevicesSetSchemaRequest struct {
 
 func (x *DevicesSetSchemaRequest) Reset() {
 	*x = DevicesSetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3499,7 @@ func (x *DevicesSetSchemaRequest) String() string {
 func (*DevicesSetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3512,7 @@ func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DevicesSetSchemaRequest) GetNamespace() string {
@@ -3392,7 +3537,7 @@ type DevicesSetSchemaResponse struct {
 
 func (x *DevicesSetSchemaResponse) Reset() {
 	*x = DevicesSetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3549,7 @@ func (x *DevicesSetSchemaResponse) String() string {
 func (*DevicesSetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3562,7 @@ func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{37}
 }
 
 type DevicesCountResponse_Group struct {
@@ -3431,7 +3576,7 @@ type DevicesCountResponse_Group struct {
 
 func (x *DevicesCountResponse_Group) Reset() {
 	*x = DevicesCountResponse_Group{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[40]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3443,7 +3588,7 @@ func (x *DevicesCountResponse_Group) String() string {
 func (*DevicesCountResponse_Group) ProtoMessage() {}
 
 func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[40]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3456,7 +3601,7 @@ func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse_Group.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse_Group) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24, 0}
 }
 
 func (x *DevicesCountResponse_Group) GetValues() []string {
@@ -3477,7 +3622,7 @@ var File_holdfast_v1_devices_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\x9b\x05\n" +
+	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xc5\x05\n" +
 	"\x14DevicesUpdateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x18\n" +
@@ -3505,9 +3650,15 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"connection\x18\x12 \x01(\v2!.holdfast.v1.DeviceConnectionNoteR\n" +
 	"connection\x12\x1d\n" +
 	"\n" +
-	"with_token\x18\x13 \x01(\bR\twithTokenB\x0e\n" +
+	"with_token\x18\x13 \x01(\bR\twithToken\x12(\n" +
+	"\x03row\x18\x14 \x01(\v2\x16.holdfast.v1.DeviceRowR\x03rowB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"\xbe\x02\n" +
+	"\v_if_version\"P\n" +
+	"\tDeviceRow\x12\x1d\n" +
+	"\aversion\x18\x01 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x18\n" +
+	"\adesired\x18\x02 \x01(\tR\adesiredB\n" +
+	"\n" +
+	"\b_version\"\xbe\x02\n" +
 	"\x14DeviceConnectionNote\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12!\n" +
@@ -3530,7 +3681,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\tKIND_CAME\x10\x01\x12\x10\n" +
 	"\fKIND_GOODBYE\x10\x02\x12\x0f\n" +
 	"\vKIND_CLOSED\x10\x03\x12\x0f\n" +
-	"\vKIND_SILENT\x10\x04\"\xbf\x02\n" +
+	"\vKIND_SILENT\x10\x04\"\xdf\x02\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -3539,7 +3690,10 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\brepeated\x18\x05 \x01(\bR\brepeated\x127\n" +
 	"\bprevious\x18\x06 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bprevious\x125\n" +
 	"\acurrent\x18\a \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\acurrent\x12\x14\n" +
-	"\x05token\x18\b \x01(\fR\x05token\"u\n" +
+	"\x05token\x18\b \x01(\fR\x05token\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\t \x01(\bR\n" +
+	"superseded\"u\n" +
 	"\rDeviceChanges\x12\x18\n" +
 	"\adesired\x18\x01 \x01(\tR\adesired\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\tR\breported\x12\x16\n" +
@@ -3581,7 +3735,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x0eRESULT_CREATED\x10\x01\x12\x13\n" +
 	"\x0fRESULT_REPLACED\x10\x02\x12\x14\n" +
 	"\x10RESULT_UNCHANGED\x10\x03\x12\x0f\n" +
-	"\vRESULT_KEPT\x10\x04\"\xf2\x02\n" +
+	"\vRESULT_KEPT\x10\x04\"\xec\x03\n" +
 	"\x11DevicesGetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12:\n" +
@@ -3589,7 +3743,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\bbound_ms\x18\x04 \x01(\rR\aboundMs\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
 	"\n" +
-	"with_token\x18\x06 \x01(\bR\twithToken\x12\x14\n" +
+	"with_token\x18\x06 \x01(\bR\twithToken\x127\n" +
+	"\x04view\x18\a \x01(\x0e2#.holdfast.v1.DevicesGetRequest.ViewR\x04view\x12\x14\n" +
 	"\x05fetch\x18\x0f \x01(\bR\x05fetch\x12\x18\n" +
 	"\aunasked\x18\x10 \x01(\bR\aunasked\"k\n" +
 	"\x05Level\x12\x15\n" +
@@ -3597,11 +3752,15 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x12LEVEL_LINEARIZABLE\x10\x01\x12\x11\n" +
 	"\rLEVEL_SESSION\x10\x02\x12\x11\n" +
 	"\rLEVEL_BOUNDED\x10\x03\x12\r\n" +
-	"\tLEVEL_ANY\x10\x04\"z\n" +
+	"\tLEVEL_ANY\x10\x04\"?\n" +
+	"\x04View\x12\x14\n" +
+	"\x10VIEW_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fVIEW_DESIRED\x10\x01\x12\x0f\n" +
+	"\vVIEW_VALUES\x10\x02\"z\n" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\fR\x05token\"\xe0\x04\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\"\x96\x05\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -3612,7 +3771,10 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"created_ms\x18\x06 \x01(\x04R\tcreatedMs\x12\x19\n" +
 	"\bheard_ms\x18\a \x01(\x04R\aheardMs\x12\x18\n" +
 	"\aversion\x18\b \x01(\rR\aversion\x12'\n" +
-	"\x0fhidden_versions\x18\t \x01(\rR\x0ehiddenVersions\x12\x1c\n" +
+	"\x0fhidden_versions\x18\t \x01(\rR\x0ehiddenVersions\x12$\n" +
+	"\vrow_version\x18\n" +
+	" \x01(\x04H\x00R\n" +
+	"rowVersion\x88\x01\x01\x12\x1c\n" +
 	"\tunfetched\x18\x0f \x01(\bR\tunfetched\x12E\n" +
 	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x12=\n" +
 	"\n" +
@@ -3621,7 +3783,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\vunconfirmed\x18\x12 \x03(\tR\vunconfirmed\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
+	"\f_row_version\"\xa0\x01\n" +
 	"\x10DeviceConnection\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x04R\asinceMs\x12\x1a\n" +
@@ -3805,115 +3968,119 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_devices_proto_rawDescData
 }
 
-var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_holdfast_v1_devices_proto_goTypes = []any{
 	(DeviceConnectionEvent_Kind)(0),    // 0: holdfast.v1.DeviceConnectionEvent.Kind
 	(DevicesImportResponse_Result)(0),  // 1: holdfast.v1.DevicesImportResponse.Result
 	(DevicesGetRequest_Level)(0),       // 2: holdfast.v1.DevicesGetRequest.Level
-	(DeviceDoubt_Kind)(0),              // 3: holdfast.v1.DeviceDoubt.Kind
-	(*DevicesUpdateRequest)(nil),       // 4: holdfast.v1.DevicesUpdateRequest
-	(*DeviceConnectionNote)(nil),       // 5: holdfast.v1.DeviceConnectionNote
-	(*DeviceConnectionEvent)(nil),      // 6: holdfast.v1.DeviceConnectionEvent
-	(*DevicesUpdateResponse)(nil),      // 7: holdfast.v1.DevicesUpdateResponse
-	(*DeviceChanges)(nil),              // 8: holdfast.v1.DeviceChanges
-	(*DevicesHistoryRequest)(nil),      // 9: holdfast.v1.DevicesHistoryRequest
-	(*DevicesHistoryResponse)(nil),     // 10: holdfast.v1.DevicesHistoryResponse
-	(*DeviceFieldChange)(nil),          // 11: holdfast.v1.DeviceFieldChange
-	(*DevicesImportRequest)(nil),       // 12: holdfast.v1.DevicesImportRequest
-	(*DevicesImportResponse)(nil),      // 13: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),          // 14: holdfast.v1.DevicesGetRequest
-	(*DevicesGetResponse)(nil),         // 15: holdfast.v1.DevicesGetResponse
-	(*DeviceDocument)(nil),             // 16: holdfast.v1.DeviceDocument
-	(*DeviceConnection)(nil),           // 17: holdfast.v1.DeviceConnection
-	(*DeviceSection)(nil),              // 18: holdfast.v1.DeviceSection
-	(*DeviceField)(nil),                // 19: holdfast.v1.DeviceField
-	(*DeviceSelection)(nil),            // 20: holdfast.v1.DeviceSelection
-	(*DevicesListRequest)(nil),         // 21: holdfast.v1.DevicesListRequest
-	(*DevicesListResponse)(nil),        // 22: holdfast.v1.DevicesListResponse
-	(*DevicesFindRequest)(nil),         // 23: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 24: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 25: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 26: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 27: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 28: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 29: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 30: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 31: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 32: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 33: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 34: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 35: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 36: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 37: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 38: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 39: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 40: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 41: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 42: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 43: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 44: holdfast.v1.DevicesCountResponse.Group
+	(DevicesGetRequest_View)(0),        // 3: holdfast.v1.DevicesGetRequest.View
+	(DeviceDoubt_Kind)(0),              // 4: holdfast.v1.DeviceDoubt.Kind
+	(*DevicesUpdateRequest)(nil),       // 5: holdfast.v1.DevicesUpdateRequest
+	(*DeviceRow)(nil),                  // 6: holdfast.v1.DeviceRow
+	(*DeviceConnectionNote)(nil),       // 7: holdfast.v1.DeviceConnectionNote
+	(*DeviceConnectionEvent)(nil),      // 8: holdfast.v1.DeviceConnectionEvent
+	(*DevicesUpdateResponse)(nil),      // 9: holdfast.v1.DevicesUpdateResponse
+	(*DeviceChanges)(nil),              // 10: holdfast.v1.DeviceChanges
+	(*DevicesHistoryRequest)(nil),      // 11: holdfast.v1.DevicesHistoryRequest
+	(*DevicesHistoryResponse)(nil),     // 12: holdfast.v1.DevicesHistoryResponse
+	(*DeviceFieldChange)(nil),          // 13: holdfast.v1.DeviceFieldChange
+	(*DevicesImportRequest)(nil),       // 14: holdfast.v1.DevicesImportRequest
+	(*DevicesImportResponse)(nil),      // 15: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),          // 16: holdfast.v1.DevicesGetRequest
+	(*DevicesGetResponse)(nil),         // 17: holdfast.v1.DevicesGetResponse
+	(*DeviceDocument)(nil),             // 18: holdfast.v1.DeviceDocument
+	(*DeviceConnection)(nil),           // 19: holdfast.v1.DeviceConnection
+	(*DeviceSection)(nil),              // 20: holdfast.v1.DeviceSection
+	(*DeviceField)(nil),                // 21: holdfast.v1.DeviceField
+	(*DeviceSelection)(nil),            // 22: holdfast.v1.DeviceSelection
+	(*DevicesListRequest)(nil),         // 23: holdfast.v1.DevicesListRequest
+	(*DevicesListResponse)(nil),        // 24: holdfast.v1.DevicesListResponse
+	(*DevicesFindRequest)(nil),         // 25: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 26: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 27: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 28: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 29: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 30: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 31: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 32: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 33: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 34: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 35: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 36: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 37: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 38: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 39: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 40: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 41: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 42: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 43: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 44: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 45: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 46: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
-	5,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
-	6,  // 1: holdfast.v1.DeviceConnectionNote.events:type_name -> holdfast.v1.DeviceConnectionEvent
-	0,  // 2: holdfast.v1.DeviceConnectionEvent.kind:type_name -> holdfast.v1.DeviceConnectionEvent.Kind
-	8,  // 3: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
-	16, // 4: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
-	16, // 5: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
-	11, // 6: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
-	16, // 7: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
-	1,  // 8: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
-	2,  // 9: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
-	16, // 10: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
-	18, // 11: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
-	18, // 12: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
-	18, // 13: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	41, // 14: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
-	17, // 15: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
-	19, // 16: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	42, // 17: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	43, // 18: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
-	16, // 19: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	20, // 20: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	16, // 21: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	25, // 22: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	3,  // 23: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	20, // 24: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	44, // 25: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	25, // 26: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	30, // 27: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	4,  // 28: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	14, // 29: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	9,  // 30: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	21, // 31: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	23, // 32: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	26, // 33: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	28, // 34: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	31, // 35: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	33, // 36: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	35, // 37: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	12, // 38: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	37, // 39: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	39, // 40: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	7,  // 41: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	15, // 42: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	10, // 43: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	22, // 44: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	24, // 45: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	27, // 46: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	29, // 47: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	32, // 48: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	34, // 49: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	36, // 50: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	13, // 51: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	38, // 52: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	40, // 53: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	41, // [41:54] is the sub-list for method output_type
-	28, // [28:41] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	7,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
+	6,  // 1: holdfast.v1.DevicesUpdateRequest.row:type_name -> holdfast.v1.DeviceRow
+	8,  // 2: holdfast.v1.DeviceConnectionNote.events:type_name -> holdfast.v1.DeviceConnectionEvent
+	0,  // 3: holdfast.v1.DeviceConnectionEvent.kind:type_name -> holdfast.v1.DeviceConnectionEvent.Kind
+	10, // 4: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
+	18, // 5: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
+	18, // 6: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
+	13, // 7: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
+	18, // 8: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
+	1,  // 9: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
+	2,  // 10: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
+	3,  // 11: holdfast.v1.DevicesGetRequest.view:type_name -> holdfast.v1.DevicesGetRequest.View
+	18, // 12: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
+	20, // 13: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
+	20, // 14: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
+	20, // 15: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
+	43, // 16: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	19, // 17: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
+	21, // 18: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
+	44, // 19: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	45, // 20: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	18, // 21: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	22, // 22: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	18, // 23: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	27, // 24: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	4,  // 25: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	22, // 26: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	46, // 27: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	27, // 28: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	32, // 29: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	5,  // 30: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	16, // 31: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	11, // 32: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	23, // 33: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	25, // 34: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	28, // 35: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	30, // 36: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	33, // 37: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	35, // 38: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	37, // 39: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	14, // 40: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	39, // 41: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	41, // 42: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	9,  // 43: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	17, // 44: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	12, // 45: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	24, // 46: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	26, // 47: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	29, // 48: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	31, // 49: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	34, // 50: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	36, // 51: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	38, // 52: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	15, // 53: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	40, // 54: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	42, // 55: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	43, // [43:56] is the sub-list for method output_type
+	30, // [30:43] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -3923,14 +4090,16 @@ func file_holdfast_v1_devices_proto_init() {
 	}
 	file_holdfast_v1_devices_proto_msgTypes[0].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
-	file_holdfast_v1_devices_proto_msgTypes[31].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[2].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[13].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   41,
+			NumEnums:      5,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

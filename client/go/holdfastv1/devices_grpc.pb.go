@@ -84,13 +84,14 @@ type DevicesClient interface {
 	// have been dropped from the history.
 	WatchFleet(ctx context.Context, in *DevicesWatchFleetRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DevicesWatchFleetResponse], error)
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-	// It creates the document if it does not exist.
+	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+	// settings: the response has no patch, and is not `full`. That needs feature level 7.
 	Sync(ctx context.Context, in *DevicesSyncRequest, opts ...grpc.CallOption) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
 	// unchanged. Changes in quick succession may be combined into one response.
 	Watch(ctx context.Context, in *DevicesWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DevicesWatchResponse], error)
-	// Deletes a device's document.
+	// Deletes a device's document. The device drops all its settings when it next syncs.
 	Delete(ctx context.Context, in *DevicesDeleteRequest, opts ...grpc.CallOption) (*DevicesDeleteResponse, error)
 	// Stores a whole document that comes from another system. This does not count as contact from the device. Needs
 	// feature level 4.
@@ -305,13 +306,14 @@ type DevicesServer interface {
 	// have been dropped from the history.
 	WatchFleet(*DevicesWatchFleetRequest, grpc.ServerStreamingServer[DevicesWatchFleetResponse]) error
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-	// It creates the document if it does not exist.
+	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+	// settings: the response has no patch, and is not `full`. That needs feature level 7.
 	Sync(context.Context, *DevicesSyncRequest) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
 	// unchanged. Changes in quick succession may be combined into one response.
 	Watch(*DevicesWatchRequest, grpc.ServerStreamingServer[DevicesWatchResponse]) error
-	// Deletes a device's document.
+	// Deletes a device's document. The device drops all its settings when it next syncs.
 	Delete(context.Context, *DevicesDeleteRequest) (*DevicesDeleteResponse, error)
 	// Stores a whole document that comes from another system. This does not count as contact from the device. Needs
 	// feature level 4.

@@ -24,8 +24,8 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 class FakeDevices:
     """`_client.Service` and `store.Store` over a `FakeBackend`."""
 
-    has_queues = has_connections = has_trials = True
-    searches_at_shards = False
+    has_queues = has_connections = has_trials = has_tombstones = has_rows = True
+    searches_at_shards = found_tombstone = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 
@@ -80,7 +80,12 @@ class FakeDevices:
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         found = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
+        self.found_tombstone = not found.revision and key in self._backend.tombstones
         return found.value, found.revision
+
+    async def peek(self, key: bytes) -> tuple[bytes, int]:
+        del key
+        return b"", 0
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
         if self._backend.is_evicting:
@@ -95,6 +100,9 @@ class FakeDevices:
         created_ms = self._backend.created_ms
         if operation.HasField("compare_and_set") and not operation.compare_and_set.revision:
             created_ms[operation.key] = self.now_ms
+            self._backend.tombstones.discard(operation.key)
+        elif operation.delete.leaves_tombstone:
+            self._backend.tombstones.add(operation.key)
         self.now_ms = max(1, self._backend.now_ms, created_ms.get(operation.key, 0) + (not result.revision))
         return result
 

@@ -17,6 +17,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from holdfast.v1 import devices_pb2 as _devices_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -382,6 +383,7 @@ class Delete(_message.Message):
     RANGE_FIELD_NUMBER: _builtins.int
     PAGED_FIELD_NUMBER: _builtins.int
     REMOVES_FIELD_NUMBER: _builtins.int
+    LEAVES_TOMBSTONE_FIELD_NUMBER: _builtins.int
     if_revision: _builtins.int
     """Delete only if the key has exactly this revision. Not allowed with a range."""
     return_previous: _builtins.bool
@@ -398,6 +400,10 @@ class Delete(_message.Message):
     """Also deletes the key's database row: a consumer that stores changes (such as write-behind) receives this delete,
     even if the key is not in the cache. Not allowed with a range. Needs feature level 4.
     """
+    leaves_tombstone: _builtins.bool
+    """Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
+    cached. Only for a single key, outside a transaction. Needs feature level 7.
+    """
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """Deletes a range of keys instead of one key. Without `paged` the delete is atomic, and limited to 1000 keys of one
@@ -412,10 +418,11 @@ class Delete(_message.Message):
         range: Global___KeyRange | None = ...,
         paged: _builtins.bool = ...,
         removes: _builtins.bool = ...,
+        leaves_tombstone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "range", b"range"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "paged", b"paged", "range", b"range", "removes", b"removes", "return_previous", b"return_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "leaves_tombstone", b"leaves_tombstone", "paged", b"paged", "range", b"range", "removes", b"removes", "return_previous", b"return_previous"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -1364,6 +1371,9 @@ class Result(_message.Message):
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     MANY_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    GET_DEVICE_FIELD_NUMBER: _builtins.int
+    UPDATE_DEVICE_FIELD_NUMBER: _builtins.int
+    DELETE_DEVICE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The sequence number of the operation. On a stream, 0 means that the operation or its whole frame could not be
     decoded, and `error` explains why.
@@ -1379,7 +1389,7 @@ class Result(_message.Message):
     ttl_ms: _builtins.int
     """For a Get, the remaining TTL in ms. 0 if the key never expires."""
     deleted: _builtins.int
-    """For a Delete, the number of deleted keys."""
+    """For a Delete, the number of deleted keys. For a Get, 1 if the key is that of a deleted device."""
     more: _builtins.bool
     """For a Delete with `paged`: true if keys may remain."""
     next: _builtins.bytes
@@ -1408,6 +1418,14 @@ class Result(_message.Message):
     def changes(self) -> Global___ChangePage:
         """Internal: the result of a Take."""
 
+    @_builtins.property
+    def get_device(self) -> _devices_pb2.DevicesGetResponse:
+        """The results of the operations with these names."""
+
+    @_builtins.property
+    def update_device(self) -> _devices_pb2.DevicesUpdateResponse: ...
+    @_builtins.property
+    def delete_device(self) -> _devices_pb2.DevicesDeleteResponse: ...
     def __init__(
         self,
         *,
@@ -1425,10 +1443,13 @@ class Result(_message.Message):
         value_text: _builtins.str | None = ...,
         many: Global___ManyResults | None = ...,
         changes: Global___ChangePage | None = ...,
+        get_device: _devices_pb2.DevicesGetResponse | None = ...,
+        update_device: _devices_pb2.DevicesUpdateResponse | None = ...,
+        delete_device: _devices_pb2.DevicesDeleteResponse | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "error", b"error", "many", b"many", "page", b"page", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "error", b"error", "get_device", b"get_device", "many", b"many", "page", b"page", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "deleted", b"deleted", "error", b"error", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "deleted", b"deleted", "error", b"error", "get_device", b"get_device", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
     _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
@@ -2393,6 +2414,9 @@ class Operation(_message.Message):
     TXN_FIELD_NUMBER: _builtins.int
     GET_MANY_FIELD_NUMBER: _builtins.int
     PUT_MANY_FIELD_NUMBER: _builtins.int
+    GET_DEVICE_FIELD_NUMBER: _builtins.int
+    UPDATE_DEVICE_FIELD_NUMBER: _builtins.int
+    DELETE_DEVICE_FIELD_NUMBER: _builtins.int
     TAKE_FIELD_NUMBER: _builtins.int
     CONFIRM_FIELD_NUMBER: _builtins.int
     MIRROR_STEP_FIELD_NUMBER: _builtins.int
@@ -2444,6 +2468,18 @@ class Operation(_message.Message):
     @_builtins.property
     def put_many(self) -> Global___PutMany: ...
     @_builtins.property
+    def get_device(self) -> _devices_pb2.DevicesGetRequest:
+        """The calls Devices.Get, Update and Delete, with the same permissions. Leave out `key` and `not_after_ms`. The
+        namespace and the session token are those of the frame, and `with_documents` is not possible. In a session, an
+        update needs `request_id` and a delete `created_ms`: these make a retry count once, and its sequence and bytes
+        may differ. See Welcome.takes_devices.
+        """
+
+    @_builtins.property
+    def update_device(self) -> _devices_pb2.DevicesUpdateRequest: ...
+    @_builtins.property
+    def delete_device(self) -> _devices_pb2.DevicesDeleteRequest: ...
+    @_builtins.property
     def take(self) -> Global___Take:
         """Internal: only nodes send `take`, `confirm` and `mirror_step`."""
 
@@ -2471,13 +2507,16 @@ class Operation(_message.Message):
         txn: Global___Txn | None = ...,
         get_many: Global___GetMany | None = ...,
         put_many: Global___PutMany | None = ...,
+        get_device: _devices_pb2.DevicesGetRequest | None = ...,
+        update_device: _devices_pb2.DevicesUpdateRequest | None = ...,
+        delete_device: _devices_pb2.DevicesDeleteRequest | None = ...,
         take: Global___Take | None = ...,
         confirm: Global___Confirm | None = ...,
         mirror_step: Global___MirrorStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -2485,7 +2524,7 @@ class Operation(_message.Message):
     _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
     _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
     _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm", "mirror_step"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "get_device", "update_device", "delete_device", "take", "confirm", "mirror_step"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_text) -> _WhichOneofReturnType__key_text | None: ...
@@ -2680,6 +2719,7 @@ class Welcome(_message.Message):
     STORED_FIELD_NUMBER: _builtins.int
     TAKES_TRACES_FIELD_NUMBER: _builtins.int
     FORWARDS_FIELD_NUMBER: _builtins.int
+    TAKES_DEVICES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The name of the cluster."""
     node: _builtins.int
@@ -2706,6 +2746,8 @@ class Welcome(_message.Message):
     """Whether the node records spans, and so reads StreamRequest.traces."""
     forwards: _builtins.bool
     """Whether the node supports StreamRequest.forward."""
+    takes_devices: _builtins.bool
+    """Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -2735,10 +2777,11 @@ class Welcome(_message.Message):
         stored: Global___StoredPrefixes | None = ...,
         takes_traces: _builtins.bool = ...,
         forwards: _builtins.bool = ...,
+        takes_devices: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

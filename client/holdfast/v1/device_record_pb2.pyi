@@ -39,6 +39,7 @@ class DeviceRecord(_message.Message):
         TIMES_MS_FIELD_NUMBER: _builtins.int
         TRAIL_FIELD_NUMBER: _builtins.int
         json: _builtins.str
+        """Empty: the section was never written."""
         deleted: _builtins.str
         """A JSON array of the paths of deleted fields, each an array of names. Empty: none."""
         @_builtins.property
@@ -299,6 +300,8 @@ class DeviceRecord(_message.Message):
     HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
+    ROW_VERSION_FIELD_NUMBER: _builtins.int
+    ROW_REVISION_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -317,6 +320,10 @@ class DeviceRecord(_message.Message):
     """The version that it took from an import or from a deleted document. 0: it started at 1."""
     hidden_versions: _builtins.int
     """See DeviceDocument."""
+    row_version: _builtins.int
+    """Level 7. See DeviceDocument."""
+    row_revision: _builtins.int
+    """Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -351,14 +358,25 @@ class DeviceRecord(_message.Message):
         hidden_versions: _builtins.int = ...,
         marks: _abc.Iterable[Global___DeviceRecord.Mark] | None = ...,
         connection: Global___DeviceRecord.Connection | None = ...,
+        row_version: _builtins.int | None = ...,
+        row_revision: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015
+    _WhichOneofReturnType__row_revision: _TypeAlias = _typing.Literal["row_revision"]  # noqa: Y015
+    _WhichOneofArgType__row_revision: _TypeAlias = _typing.Literal["_row_revision", b"_row_revision"]  # noqa: Y015
+    _WhichOneofReturnType__row_version: _TypeAlias = _typing.Literal["row_version"]  # noqa: Y015
+    _WhichOneofArgType__row_version: _TypeAlias = _typing.Literal["_row_version", b"_row_version"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__heard_ms) -> _WhichOneofReturnType__heard_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__row_revision) -> _WhichOneofReturnType__row_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__row_version) -> _WhichOneofReturnType__row_version | None: ...
 
 Global___DeviceRecord: _TypeAlias = DeviceRecord  # noqa: Y015
 

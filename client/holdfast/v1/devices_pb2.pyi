@@ -42,6 +42,7 @@ class DevicesUpdateRequest(_message.Message):
     UNHEARD_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
+    ROW_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     device: _builtins.str
@@ -116,6 +117,12 @@ class DevicesUpdateRequest(_message.Message):
         there is no document. Needs feature level 5.
         """
 
+    @_builtins.property
+    def row(self) -> Global___DeviceRow:
+        """Replaces all of `desired` with a row of your database, unless the document has a newer version of that row. Send it
+        without any patch. A device may not set it. Needs feature level 7; earlier nodes refuse the update.
+        """
+
     def __init__(
         self,
         *,
@@ -138,10 +145,11 @@ class DevicesUpdateRequest(_message.Message):
         unheard: _builtins.bool = ...,
         connection: Global___DeviceConnectionNote | None = ...,
         with_token: _builtins.bool = ...,
+        row: Global___DeviceRow | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "if_revision", b"if_revision", "if_version", b"if_version", "row", b"row"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "row", b"row", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -153,6 +161,34 @@ class DevicesUpdateRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
 
 Global___DevicesUpdateRequest: _TypeAlias = DevicesUpdateRequest  # noqa: Y015
+
+@_typing.final
+class DeviceRow(_message.Message):
+    """The settings of a device whose source of truth is a database."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    DESIRED_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """A number that rises with each change of the row, including its deletion and a later insert. Required."""
+    desired: _builtins.str
+    """All settings, as a JSON object. For a deleted row, send "{}". Required."""
+    def __init__(
+        self,
+        *,
+        version: _builtins.int | None = ...,
+        desired: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "desired", b"desired", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
+    _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__version) -> _WhichOneofReturnType__version | None: ...
+
+Global___DeviceRow: _TypeAlias = DeviceRow  # noqa: Y015
 
 @_typing.final
 class DeviceConnectionNote(_message.Message):
@@ -284,6 +320,7 @@ class DevicesUpdateResponse(_message.Message):
     PREVIOUS_FIELD_NUMBER: _builtins.int
     CURRENT_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
+    SUPERSEDED_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing."""
     version: _builtins.int
@@ -296,6 +333,8 @@ class DevicesUpdateResponse(_message.Message):
     """
     token: _builtins.bytes
     """The session token, if the request set `with_token`."""
+    superseded: _builtins.bool
+    """True if the document has a newer version of the request's `row`, and was therefore left unchanged."""
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
         """What the update changed. Absent if `repeated` is true."""
@@ -321,10 +360,11 @@ class DevicesUpdateResponse(_message.Message):
         previous: Global___DeviceDocument | None = ...,
         current: Global___DeviceDocument | None = ...,
         token: _builtins.bytes = ...,
+        superseded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "current", b"current", "previous", b"previous"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "token", b"token", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "superseded", b"superseded", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -600,12 +640,36 @@ class DevicesGetRequest(_message.Message):
     LEVEL_BOUNDED: DevicesGetRequest.Level.ValueType  # 3
     LEVEL_ANY: DevicesGetRequest.Level.ValueType  # 4
 
+    class _View:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ViewEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DevicesGetRequest._View.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        VIEW_UNSPECIFIED: DevicesGetRequest._View.ValueType  # 0
+        """Everything."""
+        VIEW_DESIRED: DevicesGetRequest._View.ValueType  # 1
+        """Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest."""
+        VIEW_VALUES: DevicesGetRequest._View.ValueType  # 2
+        """Everything but `fields`, `rollouts` and `connection`."""
+
+    class View(_View, metaclass=_ViewEnumTypeWrapper):
+        """Which parts of the document to return. Nodes of 0.5.0 and earlier always return all of them."""
+
+    VIEW_UNSPECIFIED: DevicesGetRequest.View.ValueType  # 0
+    """Everything."""
+    VIEW_DESIRED: DevicesGetRequest.View.ValueType  # 1
+    """Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest."""
+    VIEW_VALUES: DevicesGetRequest.View.ValueType  # 2
+    """Everything but `fields`, `rollouts` and `connection`."""
+
     NAMESPACE_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     BOUND_MS_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
+    VIEW_FIELD_NUMBER: _builtins.int
     FETCH_FIELD_NUMBER: _builtins.int
     UNASKED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
@@ -622,6 +686,8 @@ class DevicesGetRequest(_message.Message):
     """For SESSION, the `token` of an earlier response. If absent, the read is served as LINEARIZABLE."""
     with_token: _builtins.bool
     """If true, the response includes a session token for read-your-writes."""
+    view: Global___DevicesGetRequest.View.ValueType
+    """Default: everything."""
     fetch: _builtins.bool
     """Set this if you pass the settings on to the device. Rollouts then count the device as having fetched them, as they
     do after a Sync, a Watch of `desired` or the device's own Get. Needs the same permissions as Sync.
@@ -637,12 +703,13 @@ class DevicesGetRequest(_message.Message):
         bound_ms: _builtins.int = ...,
         token: _builtins.bytes = ...,
         with_token: _builtins.bool = ...,
+        view: Global___DevicesGetRequest.View.ValueType = ...,
         fetch: _builtins.bool = ...,
         unasked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device", b"device", "fetch", b"fetch", "level", b"level", "namespace", b"namespace", "token", b"token", "unasked", b"unasked", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device", b"device", "fetch", b"fetch", "level", b"level", "namespace", b"namespace", "token", b"token", "unasked", b"unasked", "view", b"view", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -711,6 +778,7 @@ class DeviceDocument(_message.Message):
     HEARD_MS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
+    ROW_VERSION_FIELD_NUMBER: _builtins.int
     UNFETCHED_FIELD_NUMBER: _builtins.int
     ROLLOUTS_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
@@ -738,6 +806,8 @@ class DeviceDocument(_message.Message):
     """
     hidden_versions: _builtins.int
     """The number of versions that changed only labels. MQTT devices see `version` minus this number."""
+    row_version: _builtins.int
+    """The highest DeviceRow.version that the document has received. Absent if it has received none."""
     unfetched: _builtins.bool
     """True if a rollout is waiting for the device to fetch its settings."""
     @_builtins.property
@@ -783,16 +853,19 @@ class DeviceDocument(_message.Message):
         heard_ms: _builtins.int = ...,
         version: _builtins.int = ...,
         hidden_versions: _builtins.int = ...,
+        row_version: _builtins.int | None = ...,
         unfetched: _builtins.bool = ...,
         rollouts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         connection: Global___DeviceConnection | None = ...,
         unconfirmed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "row_version", b"row_version", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__row_version: _TypeAlias = _typing.Literal["row_version"]  # noqa: Y015
+    _WhichOneofArgType__row_version: _TypeAlias = _typing.Literal["_row_version", b"_row_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__row_version) -> _WhichOneofReturnType__row_version | None: ...
 
 Global___DeviceDocument: _TypeAlias = DeviceDocument  # noqa: Y015
 
@@ -1604,7 +1677,7 @@ class DevicesWatchResponse(_message.Message):
     full: _builtins.bool
     """True if `patch` contains the whole section. Discard your copy before you apply it."""
     missing: _builtins.bool
-    """True if the device has no document, so the section counts as empty. The watch continues."""
+    """True if the device has no document. Keep your copy unless `full` is set too. The watch continues."""
     age_ms: _builtins.int
     """In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster."""
     version: _builtins.int

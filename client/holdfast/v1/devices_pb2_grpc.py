@@ -209,7 +209,8 @@ class DevicesServicer(object):
 
     def Sync(self, request, context):
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-        It creates the document if it does not exist.
+        It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+        settings: the response has no patch, and is not `full`. That needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -225,7 +226,7 @@ class DevicesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes a device's document.
+        """Deletes a device's document. The device drops all its settings when it next syncs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -80,7 +80,8 @@ class DevicesStub:
     """
     Sync: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-    It creates the document if it does not exist.
+    It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+    settings: the response has no patch, and is not `full`. That needs feature level 7.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -88,7 +89,7 @@ class DevicesStub:
     unchanged. Changes in quick succession may be combined into one response.
     """
     Delete: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]
-    """Deletes a device's document."""
+    """Deletes a device's document. The device drops all its settings when it next syncs."""
     Import: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]
     """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
     feature level 4.
@@ -150,7 +151,8 @@ class DevicesAsyncStub(DevicesStub):
     """
     Sync: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]  # type: ignore[assignment]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-    It creates the document if it does not exist.
+    It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+    settings: the response has no patch, and is not `full`. That needs feature level 7.
     """
     Watch: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]  # type: ignore[assignment]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -158,7 +160,7 @@ class DevicesAsyncStub(DevicesStub):
     unchanged. Changes in quick succession may be combined into one response.
     """
     Delete: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]  # type: ignore[assignment]
-    """Deletes a device's document."""
+    """Deletes a device's document. The device drops all its settings when it next syncs."""
     Import: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]  # type: ignore[assignment]
     """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
     feature level 4.
@@ -265,7 +267,8 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesSyncResponse, _abc.Awaitable[_devices_pb2.DevicesSyncResponse]]:
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
-        It creates the document if it does not exist.
+        It creates the document if it does not exist. While `desired` has never been written, the device keeps its
+        settings: the response has no patch, and is not `full`. That needs feature level 7.
         """
 
     @_abc_1.abstractmethod
@@ -285,7 +288,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         request: _devices_pb2.DevicesDeleteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesDeleteResponse, _abc.Awaitable[_devices_pb2.DevicesDeleteResponse]]:
-        """Deletes a device's document."""
+        """Deletes a device's document. The device drops all its settings when it next syncs."""
 
     @_abc_1.abstractmethod
     def Import(

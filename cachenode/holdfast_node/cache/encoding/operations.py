@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from typing import Literal
 
 from google.protobuf.message import DecodeError as WireError
+from google.protobuf.message import Message
 from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
 from holdfast._shared.revised import REVISION_BYTES
 from holdfast._shared.varints import varint
@@ -48,6 +49,7 @@ from holdfast_node.cache.op import (
     COMPARE_AND_SET,
     CONFIRM,
     DELETE,
+    DEVICE_CALL,
     EITHER,
     GET,
     INCREMENT,
@@ -64,6 +66,7 @@ from holdfast_node.cache.op import (
     TXN,
     Compare,
     Confirm,
+    DeviceCall,
     Op,
     Sum,
     Take,
@@ -109,7 +112,7 @@ def decode_writes(operations: Iterable[bytes], units: Units | None) -> list[Op |
     ops: list[Op | DecodeError] = []
     for data in operations:
         op = decode_plain(data, units) or _parse_or_error(data, units)
-        ops.append(_READ_IN_LOG if type(op) is Op and op.level else op)
+        ops.append(_READ_IN_LOG if type(op) is Op and (op.level or op.kind == DEVICE_CALL) else op)
     return ops
 
 
@@ -262,15 +265,15 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
         return Op(
             sequence, DELETE, key, not_after, zlib.crc32(data),
             if_revision=if_revision, return_previous=return_previous, meaning=REMOVAL * part.removes,
+            leaves_tombstone=part.leaves_tombstone,
         )  # fmt: skip
     _no_key("delete.range", message)
     check_known("delete", part)
     if part.HasField("if_revision"):
         raise DecodeError("delete.if_revision", "is for single keys only")
-    if part.return_previous:
-        raise DecodeError("delete.return_previous", "is for single keys only")
-    if part.removes:
-        raise DecodeError("delete.removes", "is for single keys only")
+    for name in ("return_previous", "removes", "leaves_tombstone"):
+        if getattr(part, name):
+            raise DecodeError(f"delete.{name}", "is for single keys only")
     span, among = _range("delete.range.", part.range, units)
     return Op(
         sequence, DELETE, b"", _not_after(message), zlib.crc32(data),
@@ -431,6 +434,31 @@ def _decode_mirror_step(sequence: int, message: pb.Operation, data: bytes, units
     return Op(sequence, MIRROR_STEP, b"", _not_after(message), zlib.crc32(data), range=span, feature=step)
 
 
+def check_device_operation(kind: str, message: pb.Operation, request: Message) -> None:
+    """Checks what the operation has around its request. Devices checks the rest. Raises DecodeError."""
+    if message.key or message.not_after_ms:
+        raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {kind}")
+    check_known(kind, request)
+
+
+def _decode_device_call(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
+    request = getattr(message, message.WhichOneof("kind") or "")
+    key = _place("device", request.device.encode(), units)
+    return Op(sequence, DEVICE_CALL, key, feature=DeviceCall(data))
+
+
+def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
+    """A get that asks for nothing but the document is a GET of the device's key."""
+    request = message.get_device
+    if request.fetch or request.with_token or request.token:
+        return _decode_device_call(sequence, message, data, units)
+    check_device_operation("get_device", message, request)
+    call = DeviceCall(data, request.namespace, request.device, request.view)
+    level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
+    key = _place("device", call.device.encode(), units)
+    return Op(sequence, GET, key, level=level, bound_ms=bound_ms, feature=call)
+
+
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
     """The place of a key. Refuses a key outside its bounds."""
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
@@ -462,6 +490,8 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         return Op(0, GET, key)
     if kind == "delete":
         if_revision, return_previous = _delete(field + ".delete.", step.delete)
+        if step.delete.leaves_tombstone:
+            raise DecodeError(field + ".delete.leaves_tombstone", "is not allowed in a transaction")
         meaning = REMOVAL * step.delete.removes
         return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous, meaning=meaning)
     if kind == "increment":
@@ -486,4 +516,7 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "take": _decode_take,
     "confirm": _decode_confirm,
     "mirror_step": _decode_mirror_step,
+    "get_device": _decode_get_device,
+    "update_device": _decode_device_call,
+    "delete_device": _decode_device_call,
 }

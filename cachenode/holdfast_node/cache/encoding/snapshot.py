@@ -52,8 +52,9 @@ _SIZE = struct.Struct("<I")
 _Owner = tuple[int, int]
 """Of records: the id of a consumer, and the index among the `parts` of its queue."""
 _KEYS: _Owner = (0, 0)
-_QUEUED, _REFUSED, _MARKS, _DISCARDED = range(4)
+_QUEUED, _REFUSED, _MARKS, _DISCARDED, _DELETED = range(5)
 _LOST: _Owner = (0, _DISCARDED)
+_TOMBSTONES: _Owner = (0, _DELETED)
 
 
 class CorruptImageError(ValueError):
@@ -90,7 +91,8 @@ class Image:
         self._forgotten = [queue.forgotten_revision for queue in space.queues.values()]
         self._later_firsts = [queue.later_firsts for queue in space.queues.values()]
         self._has_lost_more = space.lost.is_incomplete
-        held = {_KEYS: space.buckets} | ({_LOST: space.lost.keys} if space.lost.keys.key_count else {})
+        beside_keys = {_LOST: space.lost.keys, _TOMBSTONES: space.tombstones}
+        held = {_KEYS: space.buckets} | {owner: part for owner, part in beside_keys.items() if part.key_count}
         for number, queue in space.queues.items():
             # Below feature level 5 the digest must not name the parts that came with it.
             held |= {
@@ -303,7 +305,11 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
 
 def _no_records(consumer: int, at: int) -> pb.Records:
     return pb.Records(
-        consumer=consumer, refused=at == _REFUSED, marks=at == _MARKS, discarded=at == _DISCARDED
+        consumer=consumer,
+        refused=at == _REFUSED,
+        marks=at == _MARKS,
+        discarded=at == _DISCARDED,
+        tombstones=at == _DELETED,
     )
 
 
@@ -498,7 +504,9 @@ class Builder:
         keys, records = list(part.keys), list(part.records)
         if any(len(record) < HEADER_BYTES for record in records):
             raise ValueError("a record has no header")
-        if not part.consumer:
+        if part.tombstones:
+            self.space.tombstones.append(keys, records)
+        elif not part.consumer:
             (self.space.lost.keys if part.discarded else self.space.buckets).append(keys, records)
         elif (queue := self.space.queues.get(part.consumer)) is not None:
             at = (

@@ -31,7 +31,7 @@ class Keyspace:
 
     __slots__ = (
         "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history", "level",
-        "new_events", "policy", "revision", "stamp_ms", "visits_left",
+        "new_events", "policy", "revision", "stamp_ms", "tombstones", "visits_left",
     )  # fmt: skip
 
     def __init__(self, policy: Policy) -> None:
@@ -42,6 +42,7 @@ class Keyspace:
         # Eviction continues with the first key at or after this one.
         self.hand = b""
         self.buckets = Buckets()
+        self.tombstones = Buckets()  # see tombstones.py
         self.history = History()
         # Events since State.take_events was last called; None: there are no watchers.
         self.new_events: list[Change] | None = None
@@ -83,6 +84,8 @@ class Keyspace:
             self.buckets.remove(key)
         else:
             self.buckets.set(key, record)
+            if previous is None and self.tombstones.key_count:
+                self.tombstones.remove(key)
         # As `change_of` and `History.add`, which would be two more calls for every write on every replica.
         size = EVENT_OVERHEAD_BYTES + len(key) + len(record or b"") + len(previous or b"")
         event = kind, key, revision, record, previous, size

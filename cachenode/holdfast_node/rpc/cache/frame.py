@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError
@@ -23,7 +23,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, decode_each
-from holdfast_node.cache.op import PUT_MANY, Op, row_count
+from holdfast_node.cache.op import GET, PUT_MANY, DeviceCall, Op, row_count
 from holdfast_node.quotas.tenants.queue import Piece, Queue
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages
@@ -34,6 +34,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.queued import QueuedBatch
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
 COLUMNS_PIECES_MAX: Final = 4
@@ -50,6 +51,7 @@ class Owner(Protocol):
     session: bytes
 
     def add_reply(self, reply: Reply) -> None: ...
+    def relay(self, frame: Frame, operations: Sequence[bytes]) -> None: ...
     def rest(self, tenant: Tenant, operations: int, size_bytes: int) -> None: ...
     def has_left_queue(self, frame: Frame) -> None: ...
 
@@ -63,11 +65,13 @@ class Frame(Batch):
         working: operations that have no result yet, each row of columns counted as one.
         pays_for_bytes: its answers count against a limit of its tenant.
         queue, waiting: set if it has entered a queue, and while some of its operations are still there.
+        order: of the operations that it has passed to the relay.
+        has_passed_queue: those were admitted for its tenant already, because the frame is not forwarded.
     """
 
     __slots__ = (
-        "_failed", "_owner", "_pieces", "_rows", "has_columns", "left", "pays_for_bytes", "position",
-        "queue", "size_bytes", "tenant", "waiting", "working",
+        "_failed", "_owner", "_pieces", "_relayed_keys", "_rows", "has_columns", "has_passed_queue", "left",
+        "order", "pays_for_bytes", "position", "queue", "size_bytes", "tenant", "waiting", "working",
     )  # fmt: skip
     queue: Queue
     _failed: _FailedWrites
@@ -91,6 +95,9 @@ class Frame(Batch):
         self.size_bytes = self.left = self.working = 0
         self.pays_for_bytes = self.has_columns = False
         self.waiting: QueuedBatch[bytes] | None = None
+        self.order: KeyOrder[Any] | None = None
+        self.has_passed_queue = not raw.forward
+        self._relayed_keys: set[bytes] = set()
         self._owner = owner
         self._rows = 0  # of the operations that have started
         self._pieces: list[tuple[Piece, int]] = []  # each with the number of operations after it
@@ -102,11 +109,15 @@ class Frame(Batch):
     def run(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Starts all operations of the frame, or its next piece."""
         context = self._owner.context
-        rows = len(ops)
+        rows, has_features = len(ops), False
         for op in ops:
-            if type(op) is Op and op.many is not None:
+            if type(op) is not Op:
+                continue
+            if op.many is not None:
                 rows += len(op.many.keys) - 1
                 self.has_columns = True
+            elif op.feature is not None:
+                has_features = True
         self._rows += rows
         if self._rows > limits.FRAME_OPERATIONS_MAX:
             self.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._rows))
@@ -114,9 +125,36 @@ class Frame(Batch):
         # The rows that a node forwards are independent calls, so they may be refused as a whole.
         if self.has_columns and not self.caller.has_node_secret:
             self._take_apart(data, ops)
-        self.working += rows
-        context.hold(self.tenant, rows, 0)
-        self._owner.executor.run(self, data, ops)
+        if has_features:
+            rows -= self._relay_device_calls(data, ops)
+        if ops:
+            self.working += rows
+            context.hold(self.tenant, rows, 0)
+            self._owner.executor.run(self, data, ops)
+
+    def _relay_device_calls(self, data: list[bytes], ops: list[Op | DecodeError]) -> int:
+        """Moves the device operations that are more than a get of a key to the relay. Returns how many.
+
+        A get must follow an earlier write of its device there. And only Devices can decide whether a caller
+        without the permission for the key may read the document, as the device itself.
+        """
+        context, relayed, kept = self._owner.context, [], []
+        readable = self.caller.usable(self.namespace).read if context.gate.is_active else (b"",)
+        skip = context.key_offset(self.namespace)
+        for at, op in enumerate(ops):
+            if (
+                type(op) is Op
+                and type(op.feature) is DeviceCall
+                and (op.kind != GET or op.key in self._relayed_keys or not op.key.startswith(readable, skip))
+            ):
+                self._relayed_keys.add(op.key)
+                relayed.append(data[at])
+            else:
+                kept.append(at)
+        if relayed:
+            data[:], ops[:] = [data[at] for at in kept], [ops[at] for at in kept]
+            self._owner.relay(self, relayed)
+        return len(relayed)
 
     def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Divides a PutMany whose rows have different fates: its refusal would let later writes overtake."""

@@ -17,10 +17,10 @@ from msgspec import Struct
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError, check_known
-from holdfast_node.cache.encoding.operations import TEXT_FIELDS
+from holdfast_node.cache.encoding.operations import TEXT_FIELDS, check_device_operation
 from holdfast_node.requests import messages
 from holdfast_node.requests.field_count import parse
-from holdfast_node.rpc.cache import unary
+from holdfast_node.rpc.cache import device_operations, unary
 from holdfast_node.rpc.cache.key_order import Access
 
 _OF_ONE_KEY: Final = frozenset(("get", "put", "delete", "compare_and_set", "increment", "touch"))
@@ -34,6 +34,7 @@ class Parsed(Struct):
     access: Access
     keys: Collection[bytes]
     is_changed: bool
+    is_for_device: bool = False
 
 
 def message_of(data: bytes) -> pb.Operation:
@@ -61,11 +62,23 @@ def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Pa
     if is_changed := any(map(operation.HasField, TEXT_FIELDS)):
         _convert_text(operation)
     kind = operation.WhichOneof("kind")
+    if kind in device_operations.KINDS:
+        return _parsed_device_operation(operation, kind)
     read = operation.scan if kind == "scan" else operation.get
     if read.level == types.LEVEL_SESSION and not has_token:  # a replica of release 0.4.0 would just answer
         read.level, is_changed = types.LEVEL_LINEARIZABLE, True
     access, keys = _access_of(operation, kind)
     return Parsed(operation, access, keys, is_changed)
+
+
+def _parsed_device_operation(operation: pb.Operation, kind: str) -> Parsed:
+    request = getattr(operation, kind)
+    try:
+        check_device_operation(kind, operation, request)
+    except DecodeError as problem:
+        raise messages.refusal_of(problem) from None
+    access = Access.READ if kind == "get_device" else Access.WRITE
+    return Parsed(operation, access, (request.device.encode(),), is_changed=False, is_for_device=True)
 
 
 def _access_of(operation: pb.Operation, kind: str | None) -> tuple[Access, Collection[bytes]]:

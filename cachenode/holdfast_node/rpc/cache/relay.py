@@ -1,7 +1,7 @@
 """Serves the frames of a stream that the node forwards: all without a session, and those with `forward`.
 
 Each operation is treated like a unary call. It waits for its turn (key_order.py). Then it goes to the
-gateway, which finds the leader and retries.
+gateway, which finds the leader and retries, or to Devices. Other frames pass their device operations here.
 
 Invariants:
 - Every operation gets one result, by its deadline. In a session, that is the deadline of its frame. Without
@@ -24,7 +24,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Final
+from typing import Any, Final
 
 from holdfast._shared import retry, system
 from holdfast.errors import HoldfastError, Reason, error
@@ -45,6 +45,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked, Request, for_gets
 from holdfast_node.requests.write_run import VERDICTS
 from holdfast_node.rpc.cache import frame_operations, ranges
+from holdfast_node.rpc.cache.device_operations import DeviceOperations
 from holdfast_node.rpc.cache.frame import Frame
 from holdfast_node.rpc.cache.frame_operations import Parsed
 from holdfast_node.rpc.cache.key_order import Access, KeyOrder, Turn
@@ -76,6 +77,8 @@ _READS: Final = (Access.READ, Access.READ_RANGE)
 
 class Relays:
     """What the streams of a node share. pacer_of: bounds the time that they take in a pass of the loop."""
+
+    devices: DeviceOperations  # set before the node serves
 
     def __init__(self, context: NodeContext, gateway: Gateway, pacer_of: Callable[[Tenant], Pacer]) -> None:
         self.context = context
@@ -121,6 +124,7 @@ class Operation(Call):
         """at: its position in its frame."""
         frame = of.frame
         super().__init__(frame.caller, frame.began, frame.deadline - frame.began)
+        self.is_admitted = frame.has_passed_queue
         self.relay = relay
         self.of = of
         self.data = data
@@ -175,11 +179,12 @@ class Relay:
 
     # ---- operations in ----
 
-    def start(self, frame: Frame, operations: Sequence[bytes], *, wants_text: bool) -> None:
-        """Takes an admitted frame."""
+    def start(self, frame: Frame, operations: Sequence[bytes], *, wants_text: bool = False) -> None:
+        """Takes operations of an admitted frame. They are ordered behind those that it has passed before."""
         self._count(frame, len(operations))
-        order = KeyOrder(self._may_start) if frame.session else self._order
-        self._frames.append(_RelayedFrame(frame, operations, order, wants_text=wants_text))
+        if frame.order is None:
+            frame.order = KeyOrder(self._may_start) if frame.session else self._order
+        self._frames.append(_RelayedFrame(frame, operations, frame.order, wants_text=wants_text))
         if self._is_step_due:
             return
         if (pacer := self._relays.pacer_of(frame.tenant)).has_time:
@@ -305,12 +310,13 @@ class Relay:
     def _seeing_own_writes(self, parsed: Parsed, frame: Frame) -> Parsed:
         """Makes a SESSION read linearizable if its token could let it miss a write of this stream."""
         message, namespace = parsed.operation, frame.namespace
-        read = message.get if parsed.access is Access.READ else message.scan
+        read: Any = getattr(message, message.WhichOneof("kind") or "")
         if read.level != types.LEVEL_SESSION:
             return parsed
         if parsed.access is Access.READ:
             units = self._context.routing.hashed_by(namespace)
-            start = position(namespace, message.key if units is None else units.placed(message.key))
+            (key,) = parsed.keys
+            start = position(namespace, key if units is None else units.placed(key))
             end = start + b"\0"
         else:
             start, end = namespace_span(namespace)
@@ -343,6 +349,9 @@ class Relay:
         assert parsed is not None, "it has started"
         assert turn is not None, "it has started"
         message, relays = parsed.operation, self._relays
+        if parsed.is_for_device:
+            relays.devices.start(message, frame, operation, partial(self._take_from_devices, operation))
+            return
         done, token = partial(self._take, operation), b""
         if frame.token and types.LEVEL_SESSION in (message.get.level, message.scan.level):
             messages.check_token_size(token := frame.token)
@@ -372,14 +381,21 @@ class Relay:
 
     # ---- results in ----
 
+    def _take_from_devices(
+        self, operation: Operation, outcome: pb.Result | HoldfastError, origin: Origin | None
+    ) -> None:
+        origin = origin or Origin(self._context.node)
+        if isinstance(outcome, HoldfastError):
+            self._fail(operation, outcome, origin)
+        else:
+            self._take(operation, Answered(origin, outcome))
+
     def _take(
         self, operation: Operation, found: Answered | HoldfastError, earlier: Sequence[Origin] = ()
     ) -> None:
         if operation.is_over:  # nothing cancels the walk of a range
             return
         if isinstance(found, HoldfastError):
-            if found.reason in VERDICTS:
-                self._note_progress(operation)
             self._fail(operation, found)
             return
         if operation.turn is not None and operation.turn.access not in _READS:
@@ -417,10 +433,12 @@ class Relay:
         self._relays.waiting.expire_now()
         return self._context.now()
 
-    def _fail(self, operation: Operation, problem: HoldfastError) -> None:
+    def _fail(self, operation: Operation, problem: HoldfastError, origin: Origin | None = None) -> None:
         """Ends an operation with an error, unless it has ended."""
         if operation.is_over or operation.result:
             return
+        if problem.reason in VERDICTS:
+            self._note_progress(operation)
         turn, request = operation.turn, operation.request
         if (
             turn
@@ -430,7 +448,7 @@ class Relay:
         ):
             operation.of.order.refuse_writes(turn, problem.under(Outcome.REFUSED))
         self._context.traffic.failed(problem.reason)
-        origin = (request.refused_by if request else None) or Origin(self._context.node)
+        origin = origin or (request.refused_by if request else None) or Origin(self._context.node)
         result = pb.Result(
             sequence=operation.sequence, error=messages.error_message(problem), revision=problem.revision
         )

@@ -27,6 +27,7 @@ from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, 
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
+from holdfast_node.rpc.cache.device_operations import DeviceOperations
 from holdfast_node.rpc.cache.history import HistoryCalls
 from holdfast_node.rpc.cache.relay import Relays
 from holdfast_node.rpc.cache.stream import CacheStream
@@ -70,6 +71,10 @@ class CacheService:
         ]
 
     # ---- the stream -----------------------------------------------------------------
+
+    def attach_devices(self, devices: DeviceOperations) -> None:
+        """Sets what carries out the device operations of streams."""
+        self._relays.devices = devices
 
     async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
         """Serves one stream to its end."""

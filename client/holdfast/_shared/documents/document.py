@@ -105,6 +105,8 @@ class Document:
         self._age_ms = now_ms - self._created_ms
         desired, reported, labels = record.desired, record.reported, record.labels
         self._stored = {"desired": desired, "reported": reported, "labels": labels}
+        if record.HasField("row_revision"):
+            self._complete_row_revision()
         self._revisions = {
             "desired": self._completed(desired),
             "reported": self._completed(reported),
@@ -170,6 +172,17 @@ class Document:
         else:
             revisions[:] = [revision or self.key_revision for revision in revisions[:]]
         return self.key_revision
+
+    def _complete_row_revision(self) -> None:
+        """As `_completed`. A copy's fields get one revision, so either all are from the row or none is."""
+        record = self.record
+        if not record.row_revision:
+            record.row_revision = self.key_revision
+        elif self._is_copy:
+            if all(0 < revision <= record.row_revision for revision in record.desired.revisions):
+                record.row_revision = self.key_revision
+            else:
+                record.ClearField("row_revision")
 
     def encoded(self) -> bytes:
         """With a version, it must be written with `ends_with_revision`."""
@@ -250,27 +263,65 @@ class Document:
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
             raise self._foreign() from None
 
+    def is_unknown(self, name: str) -> bool:
+        """Whether nothing says what a section holds. An unknown section is not an empty one."""
+        return not self._stored["desired"].json and (name == "desired" or not self.key_revision)
+
+    def make_known(self) -> None:
+        """Records that `desired` is meant as it is, even if it is empty."""
+        if not self._stored["desired"].json:
+            self._stored["desired"].json, self.must_be_stored = "{}", True
+
+    def set_row_version(self, version: int) -> None:
+        """Records that `desired` now equals this version of a row."""
+        record = self.record
+        if self._has_changed or version != record.row_version or not record.HasField("row_version"):
+            record.row_version, record.row_revision, self.must_be_stored = version, 0, True
+
+    # ---- messages ----
+
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
-        found = pb.DeviceDocument(
-            device=self.device,
-            delta=patches.dumps(self.delta()),
-            created_ms=self._created_ms,
-            heard_ms=self.heard_ms,
-            version=self.version,
-            hidden_versions=self.record.hidden_versions,
-            unfetched=bool(marks.unfetched(self.record)),
-        )
-        for name in SECTIONS:
-            part = getattr(found, name)
-            part.json, part.revision = self._stored[name].json or "{}", self.revision(name)
-            part.point = self.point(name)
-            for path, stamp in self.section(name).stamps().items() if with_fields else ():
-                part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
-        if with_fields and self.record.marks:
-            found.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
-        if self.record.marks:
-            found.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
+        self.copy_all(found := pb.DeviceDocument(), with_fields=with_fields)
         return found
+
+    def copy_desired(self, to: pb.DeviceDocument) -> None:
+        """Fills in what VIEW_DESIRED has. It parses no JSON."""
+        to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
+        if self.record.HasField("row_version"):
+            to.row_version = self.record.row_version
+        self._copy_section("desired", to.desired)
+
+    def _copy_section(self, name: str, to: pb.DeviceSection) -> None:
+        to.json, to.revision, to.point = (
+            self._stored[name].json or "{}",
+            self._revisions[name],
+            self.point(name),
+        )
+
+    def copy_all(self, to: pb.DeviceDocument, *, with_fields: bool) -> None:
+        """Fills in everything but the connection."""
+        record = self.record
+        self.copy_desired(to)
+        self._copy_section("reported", to.reported)
+        self._copy_section("labels", to.labels)
+        to.heard_ms, to.hidden_versions = self.heard_ms, record.hidden_versions
+        for name in SECTIONS if with_fields else ():
+            fields = getattr(to, name).fields
+            for path, stamp in self.section(name).stamps().items():
+                fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
+        if not record.marks:
+            to.delta = self._delta_text()
+            return
+        to.delta, to.unfetched = patches.dumps(self.delta()), bool(marks.unfetched(record))
+        to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
+        if with_fields:
+            to.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
+
+    def _delta_text(self) -> str:
+        try:
+            return patches.delta_text(self._stored["desired"].json, self._stored["reported"].json)
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            raise self._foreign() from None
 
     # ---- points ----
 

@@ -53,6 +53,8 @@ class Edit:
                     patches.put(resent, path, value)
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
+            if name == "desired" and (self._replace or (name,) in self._replaced):
+                document.make_known()
             if name == "desired" and document.record.marks:
                 self._take_over(document, before, untried)
             if changed := patches.difference(before, after):

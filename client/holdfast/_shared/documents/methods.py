@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import connections, listing, marks, patches, schema, signs
+from holdfast._shared.documents import connections, listing, marks, patches, schema, signs, views, writing
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
 from holdfast._shared.documents.store import (
@@ -18,8 +18,6 @@ from holdfast._shared.documents.store import (
     edited,
     keep_version,
     read_document,
-    read_or_begin,
-    shown,
     unless_changed,
     write_document,
 )
@@ -28,7 +26,6 @@ from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.device_record_pb2 import DeviceRecord
 
 _BYTES_MAX: Final = {
     "device": DEVICE_BYTES_MAX,
@@ -37,6 +34,9 @@ _BYTES_MAX: Final = {
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 EVENTS_MAX: Final = 8
+NO_POINT: Final = "0.none"
+"""For a device without a point, while its settings are unknown. Its first settings then come in full."""
+_NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
 _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 
 
@@ -55,6 +55,8 @@ def check_request(request: Any) -> None:
             raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
         if not size and name == "device":
             raise invalid("device", "is required")
+    if type(request) is pb.DevicesGetRequest:
+        views.check(request.view)
     if type(request) is pb.DevicesWatchRequest and request.section not in ("", *SECTIONS):
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
@@ -113,87 +115,8 @@ def new_field(request: Any) -> str:
     return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
 
 
-def unfinished_upgrade(field: str) -> HoldfastError:
-    return invalid(field, "needs feature level 4: `holdfast cluster upgrade` shows how to get there")
-
-
-_Written = tuple[Document, int, bytes, DeviceRecord.Receipt | None]
-"""The document with its changes, the revision to answer with, the value that was stored (empty: none),
-and the receipt of an earlier attempt. A NamedTuple would cost each sync a microsecond."""
-
-
-async def _write(
-    store: Store,
-    request: Any,
-    texts: dict[str, str],
-    content: str,
-    change: Callable[[Document], bool],
-    since: str = "",
-) -> _Written:
-    """Reads a document, changes it and writes it, for Update and Sync.
-
-    Args:
-        store: of the call.
-        request: names the device, and describes its retries.
-        texts: the patch of each section that the request is about; may be empty for Sync.
-        content: distinguishes the request from another with its id. Empty: it needs no receipt.
-        change: returns whether anything has changed. It is called again after a conflict.
-        since: a point that the device has applied.
-    """
-    while True:
-        document, receipt = await read_or_begin(store, request.device), None
-        revision = document.key_revision
-        if request.request_id and content:
-            # After a restart, a device may use an id again.
-            receipt = document.receipt(request.request_id, f"{content}{request.sequence or ''}")
-            earlier = document.earlier(receipt, request.waited_ms and request.waited_ms + store.elapsed_ms)
-            if earlier is not None:
-                return document, earlier.answer - 1, b"", earlier
-        before = document.revision(*texts)
-        is_later = request.sequence and texts.get("reported") and document.take_sequence(request.sequence)
-        has_changed = change(document)
-        # A retry always stores its receipt, because the first attempt may still arrive.
-        must_write = (
-            has_changed or document.must_be_stored or not revision or bool(receipt and request.waited_ms)
-        )
-        # A mirror sends devices their settings, but cannot record that it has heard them.
-        should_write = not store.age_ms and (
-            ("reported" in texts and _hear(document, request))
-            or is_later
-            or document.has_leapt
-            or (receipt and not request.first_attempt)
-        )
-        if not must_write and not should_write:
-            return document, before, b"", None
-        if receipt is not None:
-            receipt.answer, receipt.created = 0 if has_changed else before + 1, not revision
-            document.record.receipts.append(receipt)
-        if since:
-            document.confirm(since)
-        try:
-            if stored := await write_document(store, document):
-                return document, document.key_revision if has_changed else before, stored, None
-        except HoldfastError as problem:
-            if must_write or problem.reason not in FULL:
-                raise
-            # A full cluster still sends devices their settings.
-            return await read_or_begin(store, request.device), before, b"", None
-
-
-def _hear(document: Document, request: Any) -> bool:
-    """Records a sync or report. Returns whether the contact alone requires a write."""
-    is_sync = type(request) is pb.DevicesSyncRequest
-    if not is_sync and request.unheard:
-        return False
-    if document.record.marks:
-        is_current = is_sync and request.since == document.point("desired")
-        has_returned = is_sync and signs.note_return(document.record, document.now_ms)
-        return (
-            has_returned
-            | document.hear()
-            | marks.note_contact(document, is_sync=is_sync, reported=request.reported, is_current=is_current)
-        )
-    return document.hear()
+def unfinished_upgrade(field: str, level: int = 4) -> HoldfastError:
+    return invalid(field, f"needs feature level {level}: `holdfast cluster upgrade` shows how to get there")
 
 
 async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
@@ -219,16 +142,49 @@ async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb
     return pb.DevicesUpdateResponse(version=document.key_revision and document.version)
 
 
+def _checked_row(store: Store, request: pb.DevicesUpdateRequest) -> pb.DeviceRow | None:
+    if not request.HasField("row"):
+        return None
+    if not store.has_rows:
+        raise unfinished_upgrade("row", 7)
+    for field, _ in request.ListFields():
+        if field.name in _NOT_WITH_ROW:
+            raise invalid(field.name, "cannot be given together with a row: send two updates")
+    if not request.row.HasField("version"):
+        raise invalid("row.version", "is required")
+    if not request.row.desired:
+        raise invalid("row.desired", "is required: for a deleted row, send {}")
+    return request.row
+
+
+def _content(request: pb.DevicesUpdateRequest, texts: dict[str, str]) -> str:
+    """What distinguishes an update from another one with its request id. Receipts store its checksum."""
+    content = f"{texts} {request.replace} {_condition(request)}"
+    if request.resend or request.replace_paths:
+        content += f" {request.resend} {request.replace_paths[:]}"
+    return f"{content} {request.row.version}" if request.HasField("row") else content
+
+
+def _as_stored(store: Store, document: Document, stored: bytes) -> Document:
+    """The document after a write, which has given its new fields their revision."""
+    value = ending_with(stored, document.key_revision)
+    return Document(document.device, value, document.key_revision, store.now_ms, store.home)
+
+
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
-    texts = {name: text for name in SECTIONS if (text := getattr(request, name))}
+    row = _checked_row(store, request)
+    texts = (
+        {"desired": row.desired}
+        if row
+        else {name: text for name in SECTIONS if (text := getattr(request, name))}
+    )
     if not texts or request.HasField("connection"):
         return await _note_connection(store, request)
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
     given = {name: patches.patch_of(text, name) for name, text in texts.items()}
-    edit = Edit(
-        given, request.replace, request.replace_paths, request.resend, from_device=request.from_device
-    )
+    replace = request.replace or row is not None
+    edit = Edit(given, replace, request.replace_paths, request.resend, from_device=request.from_device)
     rules = await store.schema() if "desired" in given else ""
     response = pb.DevicesUpdateResponse()
 
@@ -239,24 +195,32 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
         response.created = not document.key_revision
         if request.with_documents and document.key_revision:
             response.previous.CopyFrom(document.message(with_fields=True))
+        if row is not None and row.version < document.record.row_version:
+            return False
         response.changes.CopyFrom(edit.apply(document))
-        if rules:
+        if row is not None:
+            document.set_row_version(row.version)
+        if rules and (row is None or given["desired"]):  # a deleted row has none of the required settings
             schema.check(rules, document.values("desired"))
         return response.changes.ByteSize() > 0
 
-    content = f"{texts} {request.replace} {_condition(request)}"
-    if request.resend or request.replace_paths:
-        content += f" {request.resend} {request.replace_paths[:]}"
-    document, revision, stored, earlier = await _write(store, request, texts, content, change)
+    content = _content(request, texts)
+    document, revision, stored, earlier = await writing.write(store, request, texts, content, change)
     if earlier is not None:
         response = pb.DevicesUpdateResponse(created=earlier.created, repeated=True)
+    response.superseded = row is not None and row.version < document.record.row_version
     response.revision, response.version = revision, document.version
     if request.with_documents:
-        if stored:  # its new fields have no revision yet
-            value = ending_with(stored, document.key_revision)
-            document = Document(request.device, value, document.key_revision, store.now_ms, store.home)
-        response.current.CopyFrom(document.message(with_fields=True))
+        current = _as_stored(store, document, stored) if stored else document
+        response.current.CopyFrom(current.message(with_fields=True))
     return response
+
+
+def _changes(store: Store, document: Document, section: str, since: str) -> dict[str, Any]:
+    """As `Document.changes`, but the caller keeps its copy and its point if the section is unknown."""
+    if document.is_unknown(section) and store.has_tombstones:
+        return {"point": since or NO_POINT}
+    return document.changes(section, since)
 
 
 async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
@@ -268,7 +232,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
 
     content = f"{texts} {request.replace} None" if text and request.request_id else ""
     try:
-        document = (await _write(store, request, texts, content, change, since))[0]
+        document = (await writing.write(store, request, texts, content, change, since))[0]
     except HoldfastError as problem:
         if problem.reason in FULL:
             # A device that is given a time waits and repeats its report, and so gets no settings for as long
@@ -276,7 +240,9 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
             problem.retry_after_ms = 0
         raise
     document.withhold_unfetched()
-    return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", since))
+    return pb.DevicesSyncResponse(
+        request_id=request.request_id, **_changes(store, document, "desired", since)
+    )
 
 
 async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.DevicesImportResponse:
@@ -315,17 +281,22 @@ async def missed(
     """One response of a watch. for_device: the caller may be the device, or its gateway."""
     section = request.section or "desired"
     document = await _look(store, request.device, is_fetch=for_device and section == "desired")
-    changes = document.changes(section, request.since)
+    changes = _changes(store, document, section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
     document = await _look(store, request.device, is_fetch=request.fetch, is_unasked=request.unasked)
-    if document.key_revision and not request.fetch:
-        return pb.DevicesGetResponse(document=await shown(store, document, with_fields=True))
-    return pb.DevicesGetResponse(
-        document=document.message(with_fields=True) if document.key_revision else None
-    )
+    return await response_to_get(store, request, document)
+
+
+async def response_to_get(
+    store: Store, request: pb.DevicesGetRequest, document: Document
+) -> pb.DevicesGetResponse:
+    if request.fetch:
+        return views.response(document, request.view, None)
+    run = await store.bridge_run() if views.needs_bridge_run(document, request.view) else 0
+    return views.response(document, request.view, run)
 
 
 async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
@@ -339,7 +310,9 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
         if document.version:
             await keep_version(store, document)
         # `removes` deletes its row of write-behind too.
-        removal = cache.Delete(if_revision=document.key_revision, removes=store.has_queues)
+        removal = cache.Delete(
+            if_revision=document.key_revision, removes=store.has_queues, leaves_tombstone=store.has_tombstones
+        )
         if await unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()

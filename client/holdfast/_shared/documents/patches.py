@@ -270,6 +270,15 @@ def _with_deletions(old: Any, given: Any) -> Any:
 # ---- whether a device agrees ----
 
 
+def delta_text(desired: str, reported: str) -> str:
+    """As `delta`, for stored sections. It parses nothing if the device has reported all or nothing."""
+    if desired in ("", reported):
+        return "{}"
+    if not reported and "{}" not in desired:  # an empty object need not be reported
+        return desired
+    return dumps(delta(loads(desired), loads(reported or "{}")))
+
+
 def delta(desired: Json, reported: Json) -> Json:
     """The desired fields that are not reported with the same value."""
     found: Json = {}

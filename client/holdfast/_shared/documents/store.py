@@ -39,6 +39,8 @@ class Store(Protocol):
     home: Home
     age_ms: int
     """How old the reads since the last write may be. 0: they are from the namespace's primary."""
+    found_tombstone: bool
+    """The key of the last read is that of a deleted document."""
 
     @property
     def has_queues(self) -> bool:
@@ -57,11 +59,22 @@ class Store(Protocol):
         """Whether all nodes know `DeviceRecord.Trial`."""
 
     @property
+    def has_tombstones(self) -> bool:
+        """Whether shards remember deleted documents. If not, every missing one counts as deleted."""
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether all nodes know `DeviceRecord.row_version`."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         """The value and revision of a key, linearizable. Revision 0: it does not exist."""
+
+    async def peek(self, key: bytes) -> tuple[bytes, int]:
+        """As `read`, but without a proof that the value is current. Revision 0: none is at hand."""
 
     async def ask(self, operation: cache.Operation) -> cache.Result:
         """Executes a write or a linearizable scan."""
@@ -81,7 +94,10 @@ class Store(Protocol):
 
 async def read_document(store: Store, device: str) -> Document:
     value, revision = await store.read(device.encode())
-    return Document(device, value, revision, store.now_ms, store.home)
+    document = Document(device, value, revision, store.now_ms, store.home)
+    if store.found_tombstone:
+        document.make_known()
+    return document
 
 
 async def read_bridge_run(store: Store) -> int:
@@ -149,8 +165,7 @@ async def deleted_version(store: Store, device: str) -> int:
 
 async def read_or_begin(store: Store, device: str) -> Document:
     """As `read_document`, for a call that creates a missing one. That counts on from a deleted one."""
-    value, revision = await store.read(device.encode())
-    document = Document(device, value, revision, store.now_ms, store.home)
-    if not revision and document.version:
+    document = await read_document(store, device)
+    if not document.key_revision and document.version:
         document.count_from(await deleted_version(store, device) + 1)
     return document

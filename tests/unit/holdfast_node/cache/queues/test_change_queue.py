@@ -28,8 +28,7 @@ class Shard:
 
     def apply(self, op):
         op = replace(op, sequence=next(self._sequences), not_after=self.stamp + 1000)
-        result = apply_decoded(self.state, op, self.stamp)
-        return result
+        return apply_decoded(self.state, op, self.stamp)
 
     def put(self, key, value=b"v", **fields):
         return self.apply(Op(0, PUT, key, value=value, **fields))

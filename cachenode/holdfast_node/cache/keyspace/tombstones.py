@@ -1,0 +1,29 @@
+"""Remembers which absent keys were deleted on purpose. Only Devices.Delete asks for that.
+
+A tombstone is not a key: scans, watches, queues, backups and the limits of a namespace do not see it.
+
+Invariants:
+- No key has both a record and a tombstone.
+- Beyond TOMBSTONES_BYTES_MAX, the oldest tombstones make way for new ones. They never expire otherwise.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast_node import limits
+from holdfast_node.cache.keyspace.bucket import HEADER
+from holdfast_node.cache.keyspace.buckets import Buckets
+
+DROPPED_MAX: Final = 16
+"""For each new tombstone. After a merge, the excess goes in several steps."""
+
+
+def add(tombstones: Buckets, key: bytes, stamp_ms: int) -> None:
+    """Records a deletion. Its time takes the place of a deadline, which orders tombstones by age."""
+    tombstones.set(key, HEADER.pack(0, 0, stamp_ms or 1))
+    for _ in range(DROPPED_MAX):
+        if tombstones.byte_count <= limits.TOMBSTONES_BYTES_MAX:
+            return
+        (oldest,) = tombstones.deadlines.take(stamp_ms or 1, 1)
+        tombstones.remove(oldest)

@@ -1,0 +1,87 @@
+"""Serves the device operations of Cache.Stream with the code of the unary methods."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Any
+
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
+from holdfast._shared.documents import views
+from holdfast._shared.documents.document import Document
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node.cache.op import DeviceCall, Op
+from holdfast_node.cache.results import OpResult
+from holdfast_node.devices import repeats
+from holdfast_node.devices.service import DevicesService
+from holdfast_node.devices.store import LARGE_BYTES, is_from_primary
+from holdfast_node.requests.batch import Batch
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.messages import invalid
+from holdfast_node.rpc.cache.device_operations import KINDS, Done
+from holdfast_node.shard.origin import Origin
+
+log = logging.getLogger(__name__)
+
+
+class StreamOperations:
+    """Implements `DeviceOperations`."""
+
+    def __init__(self, service: DevicesService) -> None:
+        self._service = service
+
+    def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
+        kind = operation.WhichOneof("kind") or ""
+        request = getattr(operation, kind)
+        if request.namespace not in ("", frame.namespace):
+            message = (
+                f"is {request.namespace!r:.80}, but the frame's is {frame.namespace!r:.80}: set it there"
+            )
+            raise invalid("namespace", message)
+        request.namespace = frame.namespace
+        if kind == "get_device":
+            if request.token:
+                raise invalid("token", "must be absent on a stream: set the token of the frame")
+            request.token = frame.token if request.level == request.LEVEL_SESSION else b""
+        elif frame.session and (field := repeats.lacking_field(request)):
+            raise invalid(field, "is required in a session, so that a retry counts once")
+        elif kind == "update_device" and request.with_documents:  # a write's result cannot wait for memory
+            raise invalid("with_documents", "is not possible on a stream: call Devices.Update")
+        self._service.enter(KINDS[kind], request, call, partial(_finish, kind, done))
+
+    def response_to_get(self, namespace: str, op: Op, found: OpResult, origin: Origin) -> bytes | None:
+        """Leaves to `start` every refusal, and all that must write, wait or read another key."""
+        service, call, value = self._service, op.feature, found.value or b""
+        assert isinstance(call, DeviceCall), "it is the get of a device"
+        if (
+            call.namespace not in ("", namespace)
+            or len(op.key) > DEVICE_BYTES_MAX
+            or len(value) > LARGE_BYTES
+        ):
+            return None
+        if not is_from_primary(origin, op.level, service.mirror_of(namespace)):
+            return None
+        try:
+            service.check_namespace(namespace)
+            views.check(call.view)
+            document = Document(call.device, value, found.revision, origin.stamp_ms, service.home(namespace))
+            if document.has_leapt or views.needs_bridge_run(document, call.view):
+                return None
+            return views.response(document, call.view).SerializeToString()
+        except HoldfastError:
+            return None
+
+
+def _finish(kind: str, done: Done, outcome: Any, origin: Origin | None) -> None:
+    if isinstance(outcome, HoldfastError):
+        done(outcome.with_traceback(None), origin)
+    elif isinstance(outcome, Exception):
+        log.error("devices.failed operation=%s", kind, exc_info=outcome)
+        message = f"{kind} failed inside the node; its log has the stack: please report it"
+        done(error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN), None)
+    else:
+        getattr(result := pb.Result(), kind).CopyFrom(outcome)
+        done(result, origin)

@@ -1,0 +1,41 @@
+"""Makes the response to a Get from a document. A view pays only for the parts that it has."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast._shared.documents import connections
+from holdfast._shared.documents.document import Document
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import devices_pb2 as pb
+
+EVERYTHING: Final = pb.DevicesGetRequest.VIEW_UNSPECIFIED
+DESIRED: Final = pb.DevicesGetRequest.VIEW_DESIRED
+VALUES: Final = pb.DevicesGetRequest.VIEW_VALUES
+
+
+def check(view: int) -> None:
+    """Raises INVALID for a view that this release does not know."""
+    if view not in (EVERYTHING, DESIRED, VALUES):
+        raise invalid("view", f"must be VIEW_DESIRED, VIEW_VALUES or absent, not {view}")
+
+
+def needs_bridge_run(document: Document, view: int) -> bool:
+    """Whether the response depends on which MQTT bridge is running."""
+    return view == EVERYTHING and document.record.connection.run != 0
+
+
+def response(document: Document, view: int, bridge_run: int | None = 0) -> pb.DevicesGetResponse:
+    """bridge_run: as `Store.bridge_run`; None leaves out the connection. Raises WRONG_TYPE."""
+    found = pb.DevicesGetResponse()
+    if not document.key_revision:
+        return found
+    if view == DESIRED:
+        document.copy_desired(found.document)
+        return found
+    document.copy_all(found.document, with_fields=view == EVERYTHING)
+    if view == EVERYTHING and bridge_run is not None and document.record.HasField("connection"):
+        found.document.connection.CopyFrom(
+            pb.DeviceConnection(**connections.fields_of(document.record, bridge_run))
+        )
+    return found
