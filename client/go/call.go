@@ -31,6 +31,8 @@ type call struct {
 	key      []byte // decides the shard; nil: the call is about a range
 	level    Level
 	isWrite  bool
+	// isForDevice: its request makes a retry count once, so it needs no identity from the session.
+	isForDevice bool
 
 	size              int
 	needsUnary        bool
@@ -62,7 +64,7 @@ type call struct {
 
 func (k *call) setLevel(level Level) {
 	k.level = level
-	if k.exchange == nil {
+	if k.exchange == nil && !k.isForDevice {
 		k.operation.Kind = level.operation()
 	}
 }
@@ -120,7 +122,7 @@ func (c *Client) doUntil(ctx context.Context, k *call, deadline time.Time) *Erro
 
 // prepare checks a call, starts its timer, and admits it.
 func (c *Client) prepare(ctx context.Context, k *call) *Error {
-	k.size = approximateSize(&k.operation)
+	k.size = len(k.key) + approximateSize(&k.operation)
 	if k.size > maxOperationBytes {
 		return tooLarge(k.size)
 	}
@@ -150,13 +152,16 @@ func (c *Client) startTimer(timeout time.Duration) *time.Timer {
 	return timer
 }
 
-// approximateSize avoids proto.Size for single keys, where its reflection is a large share of a call's cost.
+// approximateSize leaves out the key. It avoids proto.Size for single keys, where reflection would dominate a call's cost.
 func approximateSize(operation *pb.Operation) int {
 	const overhead = 64
 	if txn := operation.GetTxn(); txn != nil {
 		return overhead + proto.Size(txn)
 	}
-	return overhead + len(operation.Key) + len(operation.GetPut().GetValue())
+	if update := operation.GetUpdateDevice(); update != nil {
+		return 2*overhead + len(update.Desired) + len(update.Reported) + len(update.Labels) + len(update.Row.GetDesired())
+	}
+	return overhead + len(operation.GetPut().GetValue())
 }
 
 func tooLarge(size int) *Error {
@@ -183,7 +188,7 @@ func (c *Client) attempt(ctx context.Context, k *call) *Error {
 		return failure
 	}
 	s := k.route.link.stream
-	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards {
+	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards || k.isForDevice && !s.takesDevices {
 		c.mu.Unlock()
 		return c.attemptUnary(ctx, k)
 	}

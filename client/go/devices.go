@@ -10,7 +10,6 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
@@ -30,6 +29,8 @@ type Device struct {
 	Version uint32
 	Created time.Time
 	Heard   time.Time // when the device was last in touch, up to 30 s early; zero: never
+	// RowVersion is the highest DeviceUpdate.RowVersion that the document has received, or nil.
+	RowVersion *uint64
 }
 
 // Section is a part of a device's document.
@@ -46,6 +47,9 @@ type DeviceUpdate struct {
 	Desired, Reported, Labels any
 	// Replace also deletes the fields of these sections that their patches do not have.
 	Replace bool
+	// RowVersion is the version of the database row from which Desired was read. Desired then replaces all settings,
+	// unless the document has a newer version. It needs feature level 7.
+	RowVersion *uint64
 }
 
 // UpdatedDevice describes a document after an update.
@@ -53,6 +57,8 @@ type UpdatedDevice struct {
 	Version  uint32
 	Revision uint64 // the highest one of the patched sections
 	Created  bool   // there was no document
+	// Superseded means that the document has a newer RowVersion, and was left unchanged.
+	Superseded bool
 }
 
 // IfVersion demands that a device's document has this version, or with 0 that there is none.
@@ -81,7 +87,7 @@ func combineConditions(conditions []DeviceCondition) (combined deviceConditions)
 
 // GetDevice reads the document of a device. It is nil if there is none.
 func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*Device, error) {
-	document, failure := c.getDocument(ctx, name, chosenLevel(level))
+	document, failure := c.getDocument(ctx, name, chosenLevel(level), pb.DevicesGetRequest_VIEW_VALUES)
 	if failure != nil {
 		return nil, failure
 	}
@@ -89,13 +95,14 @@ func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*D
 		return nil, nil
 	}
 	device := &Device{
-		Name:     document.Device,
-		Desired:  newSection(document.Desired),
-		Reported: newSection(document.Reported),
-		Labels:   newSection(document.Labels),
-		Delta:    jsonObject(document.Delta),
-		Version:  document.Version,
-		Created:  time.UnixMilli(int64(document.CreatedMs)),
+		Name:       document.Device,
+		Desired:    newSection(document.Desired),
+		Reported:   newSection(document.Reported),
+		Labels:     newSection(document.Labels),
+		Delta:      jsonObject(document.Delta),
+		Version:    document.Version,
+		Created:    time.UnixMilli(int64(document.CreatedMs)),
+		RowVersion: document.RowVersion,
 	}
 	if document.HeardMs != 0 {
 		device.Heard = time.UnixMilli(int64(document.HeardMs))
@@ -103,37 +110,29 @@ func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*D
 	return device, nil
 }
 
-func (c *Client) getDocument(ctx context.Context, name string, level Level) (*pb.DeviceDocument, *Error) {
+// GetDesired reads only the settings of a device, which is faster than GetDevice. They are nil if there is no document.
+func (c *Client) GetDesired(ctx context.Context, name string, level ...Level) (*Section, error) {
+	document, failure := c.getDocument(ctx, name, chosenLevel(level), pb.DevicesGetRequest_VIEW_DESIRED)
+	if failure != nil {
+		return nil, failure
+	}
+	if document == nil {
+		return nil, nil
+	}
+	return new(newSection(document.Desired)), nil
+}
+
+func (c *Client) getDocument(
+	ctx context.Context, name string, level Level, view pb.DevicesGetRequest_View,
+) (*pb.DeviceDocument, *Error) {
 	if failure := checkText("the device's name", name); failure != nil {
 		return nil, failure
 	}
-	response := &pb.DevicesGetResponse{}
-	k := &call{key: []byte(name), level: level}
-	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
-		request := &pb.DevicesGetRequest{
-			Namespace: c.config.Namespace,
-			Device:    name,
-			Level:     pb.DevicesGetRequest_Level(k.level.level),
-			BoundMs:   k.level.boundMs,
-			Token:     encodeToken(a.token),
-			WithToken: true,
-		}
-		failure := a.invoke(pb.Devices_Get_FullMethodName, request, response)
-		header := &pb.Header{Token: decodeToken(response.Token)}
-		if k.level == Linearizable || fallsShort(header.Token, a.token) {
-			header.Level = pb.Level_LEVEL_LINEARIZABLE
-		}
-		return header, failure
-	}
+	k := deviceCall(name, false)
+	k.level = level
+	k.operation.Kind = &pb.Operation_GetDevice{GetDevice: &pb.DevicesGetRequest{Device: name, View: view}}
 	failure := c.do(ctx, k)
-	return response.Document, failure
-}
-
-// fallsShort reports whether an answer is older than the one entry that its request has demanded. Only a leader gives
-// such an answer, linearizably, to a false token.
-func fallsShort(answer, demanded *pb.Token) bool {
-	got, wanted := answer.GetEntries(), demanded.GetEntries()
-	return len(got) == 1 && len(wanted) == 1 && got[0].Group == wanted[0].Group && got[0].Index < wanted[0].Index
+	return k.result.GetGetDevice().GetDocument(), failure
 }
 
 // UpdateDevice patches the sections of a device's document, all or none. It creates the document if there is none.
@@ -147,9 +146,11 @@ func (c *Client) UpdateDevice(
 	if failure := cmp.Or(checkText("the device's name", name), badDesired, badReported, badLabels); failure != nil {
 		return UpdatedDevice{}, failure
 	}
+	if update.RowVersion != nil && (desired == "" || reported != "" || labels != "") {
+		return UpdatedDevice{}, invalid("RowVersion needs Desired, and excludes Reported and Labels")
+	}
 	condition := combineConditions(conditions)
 	request := &pb.DevicesUpdateRequest{
-		Namespace:  c.config.Namespace,
 		Device:     name,
 		Desired:    desired,
 		Reported:   reported,
@@ -158,22 +159,22 @@ func (c *Client) UpdateDevice(
 		IfRevision: condition.revision,
 		IfVersion:  condition.version,
 		RequestId:  rand.Text(),
-		WithToken:  true,
 	}
-	response := &pb.DevicesUpdateResponse{}
-	k := &call{key: []byte(name), isWrite: true}
-	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
-		request.FirstAttempt = !k.isInDoubt()
-		if k.isInDoubt() {
-			request.WaitedMs = uint32(time.Since(k.inDoubtSince).Milliseconds()) + 1
-		}
-		failure := a.invoke(pb.Devices_Update_FullMethodName, request, response)
-		return &pb.Header{Token: decodeToken(response.Token)}, failure
+	if update.RowVersion != nil {
+		request.Row, request.Desired = &pb.DeviceRow{Version: update.RowVersion, Desired: desired}, ""
 	}
+	k := deviceCall(name, true)
+	k.operation.Kind = &pb.Operation_UpdateDevice{UpdateDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
 		return UpdatedDevice{}, failure
 	}
-	return UpdatedDevice{Version: response.Version, Revision: response.Revision, Created: response.Created}, nil
+	response := k.result.GetUpdateDevice()
+	return UpdatedDevice{
+		Version:    response.GetVersion(),
+		Revision:   response.GetRevision(),
+		Created:    response.GetCreated(),
+		Superseded: response.GetSuperseded(),
+	}, nil
 }
 
 // DeleteDevice deletes the document of a device, and reports whether there was one. If there is none, the conditions do
@@ -184,7 +185,7 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 		ctx, cancel = context.WithTimeout(ctx, c.config.Timeout)
 		defer cancel()
 	}
-	document, failure := c.getDocument(ctx, name, Linearizable)
+	document, failure := c.getDocument(ctx, name, Linearizable, pb.DevicesGetRequest_VIEW_DESIRED)
 	if failure != nil {
 		return false, failure
 	}
@@ -193,23 +194,17 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 	}
 	condition := combineConditions(conditions)
 	request := &pb.DevicesDeleteRequest{
-		Namespace:  c.config.Namespace,
 		Device:     name,
 		IfRevision: condition.revision,
 		IfVersion:  condition.version,
 		CreatedMs:  document.CreatedMs, // An attempt that arrives late must spare the next document of this name.
-		WithToken:  true,
 	}
-	response := &pb.DevicesDeleteResponse{}
-	k := &call{key: []byte(name), isWrite: true}
-	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
-		failure := a.invoke(pb.Devices_Delete_FullMethodName, request, response)
-		return &pb.Header{Token: decodeToken(response.Token)}, failure
-	}
+	k := deviceCall(name, true)
+	k.operation.Kind = &pb.Operation_DeleteDevice{DeleteDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
 		return false, failure
 	}
-	return response.Deleted || k.isInDoubt(), nil
+	return k.result.GetDeleteDevice().GetDeleted() || k.isInDoubt(), nil
 }
 
 // DeviceWatch says what WatchDevice reports. Every field is optional.
@@ -226,7 +221,7 @@ type DeviceChange struct {
 	Patch json.RawMessage
 	// Full means that Patch is the whole section: drop all fields before applying it.
 	Full bool
-	// Missing means that there is no document, so the section counts as empty. The watch continues.
+	// Missing means that there is no document, so keep your copy unless Full is set too. The watch continues.
 	Missing bool
 	// Point is where a later watch can resume.
 	Point string
@@ -309,22 +304,4 @@ func checkText(what, text string) *Error {
 		return invalid("%s is too long: it has %d bytes", what, len(text))
 	}
 	return nil
-}
-
-// encodeToken returns nil for no token, so that the read is linearizable.
-func encodeToken(token *pb.Token) []byte {
-	encoded, err := proto.Marshal(token)
-	if err != nil {
-		return nil
-	}
-	return encoded
-}
-
-// decodeToken returns nil if a response has no token that can be read.
-func decodeToken(encoded []byte) *pb.Token {
-	token := &pb.Token{}
-	if len(encoded) == 0 || proto.Unmarshal(encoded, token) != nil {
-		return nil
-	}
-	return token
 }

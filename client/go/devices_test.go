@@ -117,3 +117,41 @@ func TestADeviceWatchNoticesAFrozenNodeAndResumes(t *testing.T) {
 		equal(t, "the point", <-points, "two")
 	})
 }
+
+func takingDevices(n *fakeNode) { n.welcome.TakesDevices = true }
+
+func TestDeviceCallsTravelInFramesAndReadTheirOwnWrites(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(takingDevices)
+		client := cluster.connect(1)
+		update := start(func() (UpdatedDevice, error) {
+			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}, RowVersion: new(uint64(4))})
+		})
+		sent := cluster.next()
+		equal(t, "not_after_ms", sent.operation().NotAfterMs, 0)
+		equalMessage(t, "the row", sent.operation().GetUpdateDevice().Row, &pb.DeviceRow{Version: new(uint64(4)), Desired: "{}"})
+		sent.answer(&pb.Answers{Token: groupEntry(1, 5)}, &pb.Result{UpdateDevice: &pb.DevicesUpdateResponse{}})
+		update.succeeds(t)
+
+		go client.GetDesired(t.Context(), "lamp", Session)
+		read := cluster.next()
+		equalMessage(t, "the token", read.frame().Token, tokenWith(groupEntry(1, 5)))
+		equalMessage(t, "the request", read.operation().GetGetDevice(), &pb.DevicesGetRequest{
+			Device: "lamp", Level: pb.DevicesGetRequest_LEVEL_SESSION, View: pb.DevicesGetRequest_VIEW_DESIRED,
+		})
+	})
+}
+
+func TestADeviceUpdateKeepsItsRequestIDAtAnOlderNode(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(takingDevices, 1)
+		client := cluster.connect(1)
+		cluster.change(frozen, 1)
+		go client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}})
+
+		first := cluster.next().operation().GetUpdateDevice()
+		second := cluster.next().message.(*pb.DevicesUpdateRequest)
+		equal(t, "the request id", second.RequestId, first.RequestId)
+		equal(t, "being marked as a retry", first.FirstAttempt && second.WaitedMs > 0 && !second.FirstAttempt, true)
+	})
+}

@@ -100,10 +100,14 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 			s.fail(k, interrupted(context.DeadlineExceeded, "while the call waited in the client"))
 			continue
 		}
-		if k.isWrite {
+		if k.isWrite && !k.isForDevice {
 			c.identify(k)
 		} else {
 			k.operation.Sequence = c.writes.nextSequence()
+		}
+		if k.isForDevice {
+			k.prepareDeviceAttempt()
+			k.origin = c.session.origin
 		}
 		s.sent[k.operation.Sequence] = sentOperation{call: k, frame: sent, lane: k.lane}
 		k.lane.unanswered++

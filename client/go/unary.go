@@ -66,6 +66,9 @@ func (a *unaryAttempt) exchange() (*pb.Header, *Error) {
 	if a.call.exchange != nil {
 		return a.call.exchange(a)
 	}
+	if a.call.isForDevice {
+		return a.sendDeviceOperation()
+	}
 	return a.sendOperation()
 }
 

@@ -162,7 +162,7 @@ def test_the_sdk_works_with_the_longest_token(cluster):
     """The command line tells whose it is."""
     token = cluster.signed[LONGEST]["secret"]
     with cluster.connect(token, namespace="hashed") as client:
-        assert client.devices.sync(LONGEST).full
+        assert client.devices.sync(LONGEST).point
     found = cluster.run("auth whoami", environment={"HOLDFAST_TOKEN": token})
 
     assert (found["user"], found["device"], len(found["rights"])) == ("lamps", LONGEST, 2)

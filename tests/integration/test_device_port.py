@@ -81,7 +81,7 @@ def test_watches_hold_no_place_and_end_in_the_node_with_their_client(cluster, ch
     request = pb.DevicesWatchRequest(namespace="fleet", device="watched")
     opened = [DevicesStub(channel).Watch(request, timeout=100) for _ in range(2 * BATCH_MAX)]
     assert all(next(watch).missing for watch in opened)
-    assert sync(channel).full
+    assert sync(channel).patch == "{}"
     assert watches() == len(opened)
     for watch in opened:
         watch.cancel()
@@ -137,7 +137,7 @@ def test_it_closes_when_its_node_ends(cluster, channel, number):
     assert node.process.wait(60) == (0 if number == signal.SIGTERM else -number)
     assert not is_open(cluster.port)
     cluster.start()
-    assert sync(channel).full
+    assert sync(channel).patch == "{}"
 
 
 @pytest.mark.slow
@@ -149,7 +149,7 @@ def test_a_node_runs_without_standard_streams_and_in_any_folder(cluster, channel
     words = ["sh", "-c", 'exec "$@" <&- >&-', "sh", sys.executable, "-P", "-m", "holdfast_node"]
     with subprocess.Popen([*words, "--config", node.config], cwd=tmp_path) as started:
         try:
-            assert sync(channel).full
+            assert sync(channel).patch == "{}"
         finally:
             started.terminate()
     assert started.returncode == 0
@@ -172,8 +172,8 @@ def test_rights_and_new_certificates_hold_there_too(tmp_path):
             return grpc.secure_channel(port, grpc.ssl_channel_credentials(*pem), options)
 
         with connected("lamp-1") as own, connected("stranger") as other:
-            assert sync(own).full
-            assert sync(other, metadata=[("authorization", f"Bearer {token}")]).full
+            assert sync(own).patch == "{}"
+            assert sync(other, metadata=[("authorization", f"Bearer {token}")]).patch == "{}"
             with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
                 sync(own, pb.DevicesSyncRequest(namespace="fleet", device="lamp-2"))
             with pytest.raises(grpc.RpcError, match="UNAUTHENTICATED"):
@@ -182,7 +182,7 @@ def test_rights_and_new_certificates_hold_there_too(tmp_path):
         for step in (cluster.certificates.rotate, cluster.certificates.node):
             step()
         with connected("lamp-1") as renewed:  # of the new CA
-            assert sync(renewed).full
+            assert sync(renewed).patch == "{}"
 
 
 def test_it_takes_no_plaintext_while_the_main_port_takes_both(tmp_path):

@@ -22,7 +22,9 @@ EDITS = {
         "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
     ),
     "stale-read": Edit(
-        "holdfast_node.devices.reads", "Final = pb.Get()", "Final = pb.Get(level='LEVEL_ANY')"
+        "holdfast_node.devices.store",
+        "Final = pb.Get(level=LEVEL_LINEARIZABLE)",
+        "Final = pb.Get(level='LEVEL_ANY')",
     ),
     "deaf-after-split": Edit(
         "holdfast_node.devices.signals", "self.is_over = True\n        self.set()", "pass"

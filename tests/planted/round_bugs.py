@@ -121,8 +121,8 @@ ROUND_BUGS = (
         (
             Edit(
                 SHARD_READS,
-                "owner._group.applied_index < index",
-                "(False and owner._group.applied_index < index)",
+                "self._group.applied_index < index",
+                "(False and self._group.applied_index < index)",
             ),
         ),
     ),

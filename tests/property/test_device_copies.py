@@ -19,6 +19,7 @@ class Place:
     """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
 
     now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
+    has_tombstones = found_tombstone = False
 
     def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):
         self.home = home_of(name, drawn, incarnation, seals)
@@ -36,6 +37,8 @@ class Place:
 
     async def read(self, key):
         return self.keys.get(key, (b"", 0))
+
+    peek = read
 
     async def schema(self):
         return ""

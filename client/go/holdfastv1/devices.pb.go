@@ -2966,7 +2966,7 @@ type DevicesSyncResponse struct {
 	// Send this as `since` in the next Sync. It has at most 24 ASCII characters. Store it together with the settings.
 	Point string `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
 	// True if `since` was empty or not recognised, so `patch` contains the whole section. Discard all current settings
-	// before you apply it.
+	// before you apply it. Never true while `desired` is unknown: see Sync.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	// The `request_id` of the request.
 	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`

@@ -85,7 +85,7 @@ type DevicesClient interface {
 	WatchFleet(ctx context.Context, in *DevicesWatchFleetRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DevicesWatchFleetResponse], error)
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
 	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-	// settings: the response has no patch, and is not `full`. That needs feature level 7.
+	// settings: the response changes nothing, and is not `full`. That needs feature level 7.
 	Sync(ctx context.Context, in *DevicesSyncRequest, opts ...grpc.CallOption) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
@@ -307,7 +307,7 @@ type DevicesServer interface {
 	WatchFleet(*DevicesWatchFleetRequest, grpc.ServerStreamingServer[DevicesWatchFleetResponse]) error
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
 	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-	// settings: the response has no patch, and is not `full`. That needs feature level 7.
+	// settings: the response changes nothing, and is not `full`. That needs feature level 7.
 	Sync(context.Context, *DevicesSyncRequest) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is

@@ -1597,7 +1597,7 @@ class DevicesSyncResponse(_message.Message):
     """Send this as `since` in the next Sync. It has at most 24 ASCII characters. Store it together with the settings."""
     full: _builtins.bool
     """True if `since` was empty or not recognised, so `patch` contains the whole section. Discard all current settings
-    before you apply it.
+    before you apply it. Never true while `desired` is unknown: see Sync.
     """
     request_id: _builtins.str
     """The `request_id` of the request."""

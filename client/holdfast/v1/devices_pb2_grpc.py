@@ -210,7 +210,7 @@ class DevicesServicer(object):
     def Sync(self, request, context):
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
         It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-        settings: the response has no patch, and is not `full`. That needs feature level 7.
+        settings: the response changes nothing, and is not `full`. That needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -81,7 +81,7 @@ class DevicesStub:
     Sync: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
     It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-    settings: the response has no patch, and is not `full`. That needs feature level 7.
+    settings: the response changes nothing, and is not `full`. That needs feature level 7.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -152,7 +152,7 @@ class DevicesAsyncStub(DevicesStub):
     Sync: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]  # type: ignore[assignment]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
     It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-    settings: the response has no patch, and is not `full`. That needs feature level 7.
+    settings: the response changes nothing, and is not `full`. That needs feature level 7.
     """
     Watch: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]  # type: ignore[assignment]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -268,7 +268,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_devices_pb2.DevicesSyncResponse, _abc.Awaitable[_devices_pb2.DevicesSyncResponse]]:
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
         It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-        settings: the response has no patch, and is not `full`. That needs feature level 7.
+        settings: the response changes nothing, and is not `full`. That needs feature level 7.
         """
 
     @_abc_1.abstractmethod

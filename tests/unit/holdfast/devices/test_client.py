@@ -95,7 +95,7 @@ def test_forgotten_deletions_give_the_whole_section(client):
     point = client.devices.sync("d").point
     client.devices.update("d", {"a": 1}, replace=True)
     assert client.devices.sync("d", point).full
-    assert client.devices.sync("e", client.devices.sync("f").point).full
+    assert client.devices.sync("d", client.devices.sync("f").point).full
 
 
 @pytest.mark.slow

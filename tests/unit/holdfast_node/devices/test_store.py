@@ -25,7 +25,7 @@ def test_costly_checks_do_not_share_a_pass_of_the_loop():
         context, schemas = SimpleNamespace(now=lambda: 0.0), {"fleet": (math.inf, RULES)}
         shared = Shared(context, None, schemas, asyncio.Lock(), set())
         caller = SimpleNamespace(cleared=lambda namespace, _clearance: namespace)
-        call = SimpleNamespace(caller=caller, clearance=None, began=0.0, deadline=600.0)
+        call = SimpleNamespace(caller=caller, clearance=None, is_admitted=False, began=0.0, deadline=600.0)
         await asyncio.gather(*(update(shared, call) for _ in range(3)))
 
     asyncio.run(batch())

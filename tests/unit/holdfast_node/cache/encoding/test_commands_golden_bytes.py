@@ -197,6 +197,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "ReaderLease.until_ms": (5, 4),
     "Records.marks": (5, 8),
     "Records.discarded": (6, 8),
+    "Records.tombstones": (7, 8),
     "Queue.copied": (1, 12),
     "Queue.copy_revision": (2, 4),
     "Queue.replaced_revision": (3, 4),

@@ -1,0 +1,85 @@
+package holdfast
+
+import (
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
+)
+
+// deviceCall returns the call for an operation on a device's document.
+func deviceCall(name string, isWrite bool) *call {
+	return &call{key: []byte(name), isWrite: isWrite, isForDevice: true}
+}
+
+// prepareDeviceAttempt sets the fields of a device's request that may change from one attempt to the next.
+func (k *call) prepareDeviceAttempt() {
+	switch kind := k.operation.Kind.(type) {
+	case *pb.Operation_GetDevice:
+		kind.GetDevice.Level = pb.DevicesGetRequest_Level(k.level.level)
+		kind.GetDevice.BoundMs = k.level.boundMs
+	case *pb.Operation_UpdateDevice:
+		kind.UpdateDevice.FirstAttempt = !k.isInDoubt()
+		if k.isInDoubt() {
+			kind.UpdateDevice.WaitedMs = uint32(time.Since(k.inDoubtSince).Milliseconds()) + 1
+		}
+	}
+}
+
+// sendDeviceOperation sends the same request to Devices. It adds what a frame would have carried.
+func (a *unaryAttempt) sendDeviceOperation() (header *pb.Header, failure *Error) {
+	k, namespace := a.call, a.client.config.Namespace
+	k.prepareDeviceAttempt()
+	header = &pb.Header{}
+	switch kind := proto.CloneOf(&k.operation).Kind.(type) {
+	case *pb.Operation_GetDevice:
+		request, response := kind.GetDevice, &pb.DevicesGetResponse{}
+		request.Namespace, request.WithToken, request.Token = namespace, true, encodeToken(a.token)
+		failure = a.invoke(pb.Devices_Get_FullMethodName, request, response)
+		k.result, header.Token = &pb.Result{GetDevice: response}, decodeToken(response.Token)
+		if k.level == Linearizable || fallsShort(header.Token, a.token) {
+			header.Level = pb.Level_LEVEL_LINEARIZABLE
+		}
+	case *pb.Operation_UpdateDevice:
+		request, response := kind.UpdateDevice, &pb.DevicesUpdateResponse{}
+		request.Namespace, request.WithToken = namespace, true
+		failure = a.invoke(pb.Devices_Update_FullMethodName, request, response)
+		k.result, header.Token = &pb.Result{UpdateDevice: response}, decodeToken(response.Token)
+		if failure != nil && request.Row != nil && strings.Contains(failure.Message, "unless reported or labels") {
+			failure.Message = "RowVersion needs feature level 7, and " + a.link.address + " runs an earlier release"
+		}
+	case *pb.Operation_DeleteDevice:
+		request, response := kind.DeleteDevice, &pb.DevicesDeleteResponse{}
+		request.Namespace, request.WithToken = namespace, true
+		failure = a.invoke(pb.Devices_Delete_FullMethodName, request, response)
+		k.result, header.Token = &pb.Result{DeleteDevice: response}, decodeToken(response.Token)
+	}
+	return header, failure
+}
+
+// fallsShort reports whether an answer is older than the one entry that its request has demanded. Only a leader gives
+// such an answer, linearizably, to a false token.
+func fallsShort(answer, demanded *pb.Token) bool {
+	got, wanted := answer.GetEntries(), demanded.GetEntries()
+	return len(got) == 1 && len(wanted) == 1 && got[0].Group == wanted[0].Group && got[0].Index < wanted[0].Index
+}
+
+// encodeToken returns nil for no token, so that the read is linearizable.
+func encodeToken(token *pb.Token) []byte {
+	encoded, err := proto.Marshal(token)
+	if err != nil {
+		return nil
+	}
+	return encoded
+}
+
+// decodeToken returns nil if a response has no token that can be read.
+func decodeToken(encoded []byte) *pb.Token {
+	token := &pb.Token{}
+	if len(encoded) == 0 || proto.Unmarshal(encoded, token) != nil {
+		return nil
+	}
+	return token
+}
