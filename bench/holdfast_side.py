@@ -43,6 +43,7 @@ class Setup(NamedTuple):
     shards: int = 48
     is_secured: bool = False
     has_leases: bool = False
+    has_devices: bool = False
 
     def __str__(self) -> str:
         words = ["1 shard" if self.shards == 1 else f"{self.shards} shards"]
@@ -50,6 +51,8 @@ class Setup(NamedTuple):
             words.append("TLS, token and TTL")
         if self.has_leases:
             words.append("leases")
+        if self.has_devices:
+            words.append("no eviction")
         return ", ".join(words)
 
 
@@ -167,6 +170,8 @@ def for_mission(home: Path, setup: Setup, environment: dict[str, str] | None = N
     create = f"namespace create {NAMESPACE} --hashed --shards {setup.shards}"
     if setup.has_leases:
         create += " --leases"
+    if setup.has_devices:
+        create += " --noevict"
     with ExitStack() as stack:
         if setup.is_secured:
             cluster = stack.enter_context(_secured(home, environment or {}))

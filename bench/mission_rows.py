@@ -23,7 +23,14 @@ from bench.turns import Entry, Runs, Start
 KEYS = 2000
 PUT_SHARE = 0.05
 ETCD, REDIS = "etcd", "Redis"
-CLIENTS = {"package": "Go package", "stub": "bare stub", "stream": "bare stream"}
+CLIENTS = {
+    "package": "Go package",
+    "stub": "bare stub",
+    "stream": "bare stream",
+    "devices": "device documents",
+    "desired": "only the settings of devices",
+    "reporting": "documents of 20 settings with a report",
+}
 
 
 class Calls(NamedTuple):
@@ -95,9 +102,13 @@ def _family(name: str, variant: Variant, loads: Sequence[str] = tuple(LOADS)) ->
     return {f"{name}-{load}": MissionRow(variant, load) for load in loads}
 
 
+_FLEET = Setup(has_devices=True)
 _SECURED = Setup(is_secured=True)
 MISSION = _family("mission", Variant())
 ROWS = {
+    **_family("devices", Variant(_FLEET, "devices"), ["c256g", "c256", "c256p"]),
+    **_family("desired", Variant(_FLEET, "desired"), ["c256g"]),
+    **_family("reporting", Variant(_FLEET, "reporting"), ["c256"]),
     **MISSION,
     **_family("stream", Variant(client="stream"), ["c256g"]),
     **_family("unary", Variant(client="stub"), ["c1", "c256g", "c256", "c256p"]),

@@ -29,11 +29,15 @@ type packageClient struct {
 	putOptions []holdfast.PutOption
 }
 
-func newPackage() client {
+func connectPackage() *holdfast.Client {
 	config := holdfast.Config{Endpoints: *endpoints, Namespace: *namespace, TLS: tlsConfig(), Token: *token}
 	cache, err := holdfast.Connect(config)
 	check("connecting to Holdfast", err)
-	made := packageClient{cache: cache}
+	return cache
+}
+
+func newPackage() client {
+	made := packageClient{cache: connectPackage()}
 	if *ttl > 0 {
 		made.putOptions = append(made.putOptions, holdfast.TTL(*ttl))
 	}

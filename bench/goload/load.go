@@ -32,7 +32,10 @@ type client interface {
 }
 
 // clients has a function that connects for each -load.
-var clients = map[string]func() client{"package": newPackage, "stub": newStub, "stream": newStream}
+var clients = map[string]func() client{
+	"package": newPackage, "stub": newStub, "stream": newStream,
+	"devices": newDevices, "desired": newDesired, "reporting": newReporting,
+}
 
 var (
 	keys   []string

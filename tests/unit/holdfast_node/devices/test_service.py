@@ -34,7 +34,7 @@ class Node:
         """The response, or the reason of the error."""
         context, found = self.service._context, asyncio.get_running_loop().create_future()
         request = pb.DevicesSyncRequest(
-            namespace=namespace, device=device, reported=json.dumps(reported or {})
+            namespace=namespace, device=device, reported=json.dumps(reported) if reported else ""
         )
         call = Call(context.caller(Credentials()), context.now(), 30)
         self.service._enter("Sync", request, call, found.set_result)
