@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.command_line import Holdfast
 from tests.integration.example_programs import ROOT, Missing, go, run
 from tests.integration.process_cluster import ProcessCluster, running
 
@@ -105,6 +106,15 @@ def test_the_stream_of_the_readme_reads_what_it_has_written(cluster: ProcessClus
     printed = answer(runnable(shlex.split(line.replace("127.0.0.1:7402", cluster.nodes[3].address))))
 
     assert re.search(r'"value_?[Tt]ext": "off"', printed)
+
+
+def test_the_device_operations_of_the_readme_work(cluster: ProcessCluster) -> None:
+    (line,) = re.findall(r"(?m)^\$ (grpcurl.*\n.*update_device.*\n.*)$", (ROOT / "README.md").read_text())
+    assert Holdfast(cluster.endpoints)("namespace", "create", "fleet", "--noevict").status == 0
+
+    printed = answer(runnable(shlex.split(line.replace("127.0.0.1:7400", cluster.nodes[1].address))))
+
+    assert r'"json": "{\"mode\":\"eco\"}"' in printed
 
 
 def answer(words: list[str]) -> str:

@@ -87,6 +87,8 @@ class Edit:
 
     def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
         """The fields and deletions that change nothing, but that the device is to get."""
+        if not (self._resend or document.record.reported.json):
+            return {}
         same = {
             path: value
             for path, value in patches.fields(self._given["desired"]).items()

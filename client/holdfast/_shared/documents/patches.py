@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any, Final
 
+import msgspec
+
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.errors import InvalidError, Reason
 
@@ -34,7 +36,7 @@ _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
     None, json.JSONEncoder().default, json.encoder.encode_basestring, None, ":", ",", False, False, True
 )
-_raw_decode: Final = json.JSONDecoder().raw_decode
+_decode_stored: Final = msgspec.json.Decoder().decode
 
 
 def dumps(value: object) -> str:
@@ -44,10 +46,10 @@ def dumps(value: object) -> str:
 
 def loads(text: str) -> Any:
     """Reads what `dumps` wrote. Raises ValueError."""
-    value, end = _raw_decode(text)
-    if end < len(text):
-        raise ValueError("text follows the value")
-    return value
+    try:
+        return _decode_stored(text)
+    except msgspec.DecodeError as problem:
+        raise ValueError(str(problem)) from None
 
 
 def pointer(path: Iterable[object]) -> str:
@@ -187,7 +189,7 @@ def patch_of(text: str, section: str) -> Json:
     found = fields(patch)
     check_count(len(found), section)
     for path, value in found.items():
-        if may_be_long and len(pointer(path).encode()) > PATH_BYTES_MAX:
+        if 4 * len("/".join(path)) >= PATH_BYTES_MAX and len(pointer(path).encode()) > PATH_BYTES_MAX:
             raise invalid(where((section, *path)), f"its path has more than {PATH_BYTES_MAX} bytes")
         if section == "labels" and (len(path) > 1 or not isinstance(value, str | None)):
             raise invalid(where((section, path[0])), "the value of a label must be a string")
