@@ -42,6 +42,11 @@ def _for_all_loads(family: str, *, latency: Target, rate: Target) -> dict[tuple[
 
 # (row, measure) -> target. The names are those in the rows' code.
 TARGETS: dict[tuple[str, str], Target] = {
+    ("devices-c256g", "rate"): Target(1.1, at_least=True),
+    ("devices-c256", "rate"): Target(0.9, at_least=True),
+    ("devices-c256p", "rate"): Target(0.55, at_least=True),
+    ("desired-c256g", "rate"): Target(1.5, at_least=True),
+    ("reporting-c256", "rate"): Target(0.63, at_least=True),
     ("mission-c1", "p50"): Target(0.7, at_least=False),
     ("mission-r1000", "p50"): Target(0.75, at_least=False),
     ("mission-r1000", "p99"): Target(1.4, at_least=False),
