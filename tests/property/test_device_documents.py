@@ -7,6 +7,7 @@ import struct
 import unicodedata
 
 import pytest
+from holdfast._shared.documents.methods import NO_POINT
 from holdfast._shared.documents.patches import delta, fields
 from holdfast.testing import FakeClient
 from holdfast_chaos.checkers.services.fleet import merge
@@ -41,7 +42,9 @@ async def history(rng):
         for point, settings in seen.items():
             changes = await client.devices.sync("d", point)
             assert text(changes.applied_to(settings)) == text(wanted)
-            if point in line:
+            if point == NO_POINT != now.point:
+                assert changes.full
+            elif point in line:
                 assert not changes.full
                 for path in fields(changes.patch):
                     assert len({text(seen[each], path) for each in line[line.index(point) :]}) > 1

@@ -165,6 +165,20 @@ async def test_documents_that_are_much_larger_than_their_values_leave_in_small_r
     assert max(stream.response_sizes) < 100_000 < sum(stream.response_sizes) / 10
 
 
+@with_cluster(1)
+async def test_a_retry_that_waits_until_its_receipt_is_gone_is_not_applied_again(cluster):
+    await cluster.create(SPACE, limits={"operations_per_s": 20}, eviction="EVICTION_NOEVICT")
+    stream = Stream(cluster, 1, "bare")
+    await stream.ask(update("a", desired='{"n":"first"}', request_id="first"))
+    others = [update("a", desired=json.dumps({"n": n})) for n in range(90)]
+
+    results = await stream.ask(
+        *others, update("a", desired='{"n":"first"}', request_id="first", waited_ms=50)
+    )
+
+    assert results[-1].error.reason == Reason.TOO_LATE
+
+
 async def credential(access, name, permission, prefix=b"", device=""):
     right = {"permission": f"PERMISSION_{permission}", "namespace": SPACE, "prefix": prefix}
     await access.SetRole(access_pb2.SetRoleRequest(name=name, create=True, grant=[right]))

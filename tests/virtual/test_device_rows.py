@@ -38,7 +38,6 @@ class Firmware:
 async def test_a_device_keeps_its_settings_until_the_cluster_has_some(cluster):
     client, stub, lamp = await fleet(cluster), cluster.stubs(1).devices, Firmware("lamp")
     assert await lamp.refresh(stub) == {"factory": 1}
-    lamp.settings = {}
     await call(stub, "Update", "lamp", desired='{"mode":"eco"}')
     assert await lamp.refresh(stub) == {"mode": "eco"}
 

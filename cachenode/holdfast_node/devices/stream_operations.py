@@ -26,6 +26,8 @@ from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
 
+_WAITED_MS_MAX = 2**32 - 1
+
 
 class StreamOperations:
     """Implements `DeviceOperations`."""
@@ -50,6 +52,10 @@ class StreamOperations:
             raise invalid(field, "is required in a session, so that a retry counts once")
         elif kind == "update_device" and request.with_documents:  # a write's result cannot wait for memory
             raise invalid("with_documents", "is not possible on a stream: call Devices.Update")
+        elif kind == "update_device" and request.waited_ms:  # without a session, a call begins with its turn
+            request.waited_ms = min(
+                request.waited_ms + int(1000 * (call.began - frame.began)), _WAITED_MS_MAX
+            )
         self._service.enter(KINDS[kind], request, call, partial(_finish, kind, done))
 
     def response_to_get(self, namespace: str, op: Op, found: OpResult, origin: Origin) -> bytes | None:

@@ -5,7 +5,7 @@ Every value is written once, so a patch shows which updates it carries. Rules:
 - *lost update*: two updates share a revision, or their order contradicts real time;
 - *wrong document*: the settings after a sync or a watch's change are not the version at its revision;
 - *missed*: a sync lacks an update that ended before it began, or a device goes back;
-- *inexact*: a patch has a field that did not change, or is the whole document without need;
+- *inexact*: a patch has a field that did not change, or is the whole document after the first settings;
 - *stalled watch*: an open watch lacks an update after STALL_S;
 - *lost report*: a read lacks a report that was acknowledged before it began.
 
@@ -127,7 +127,7 @@ class _Device:
             return
         passed = [version for at, version in self._versions.items() if since <= at <= revision]
         self._figures.update(catch_ups=len(passed) > 2, deletions=None in fields.values())
-        if seen["full"] or any(
+        if (seen["full"] and since) or any(
             all(_at(each, path) == value for each in passed) for path, value in fields.items()
         ):
             yield "inexact", str(seen)

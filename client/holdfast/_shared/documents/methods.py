@@ -34,6 +34,8 @@ _BYTES_MAX: Final = {
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 EVENTS_MAX: Final = 8
+NO_POINT: Final = "0.none"
+"""For a device without a point, while its settings are unknown. Its first settings then come in full."""
 _NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
 _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 
@@ -217,7 +219,7 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
 def _changes(store: Store, document: Document, section: str, since: str) -> dict[str, Any]:
     """As `Document.changes`, but the caller keeps its copy and its point if the section is unknown."""
     if document.is_unknown(section) and store.has_tombstones:
-        return {"point": since} if since else document.changes(section, "") | {"full": False}
+        return {"point": since} if since else {"point": NO_POINT, "patch": "{}"}
     return document.changes(section, since)
 
 

@@ -77,6 +77,7 @@ def test_a_revision_passes_by_its_own_section_only(client):
 def test_a_long_absence_gets_a_patch_until_the_limit(client):
     """And the device's return frees the memory."""
     devices = client.devices
+    devices.update("d", {}, replace=True)
     point = devices.sync("d").point
     for number in range(1000):
         devices.update("d", {"a": number})
@@ -95,6 +96,7 @@ def test_forgotten_deletions_give_the_whole_section(client):
     point = client.devices.sync("d").point
     client.devices.update("d", {"a": 1}, replace=True)
     assert client.devices.sync("d", point).full
+    client.devices.update("f", {"a": 1})
     assert client.devices.sync("d", client.devices.sync("f").point).full
 
 
