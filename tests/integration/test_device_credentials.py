@@ -168,6 +168,14 @@ def test_the_sdk_works_with_the_longest_token(cluster):
     assert (found["user"], found["device"], len(found["rights"])) == ("lamps", LONGEST, 2)
 
 
+def test_a_device_reads_and_reports_through_the_sdk_without_a_shard_map(cluster):
+    with cluster.connect(cluster.signed[LONGEST]["secret"], namespace="hashed") as client:
+        client.devices.update(LONGEST, reported={"by": "sdk"})
+        assert client.devices.get(LONGEST, level=holdfast.Level.SESSION).reported["by"] == "sdk"
+        with pytest.raises(holdfast.PermissionDeniedError):
+            client.devices.update(LONGEST, {}, row_version=1)
+
+
 def test_a_revoked_device_stays_out_after_a_restore_and_the_others_stay_in(cluster):
     """Its open watch ends. The key does not sign its token again, but a token of its own replaces it."""
     create, backups = f"token create lamps --key {cluster.key} --device", cluster.home / "backups"

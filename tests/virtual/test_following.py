@@ -74,7 +74,7 @@ async def test_a_new_connection_is_checked_although_the_stream_to_its_address_wo
     with redirected(cluster.nodes.values(), other):
         async with client.watch(prefix="whose", or_snapshot=True) as watch:
             with pytest.raises(holdfast.HoldfastError):
-                await client.devices.update("door", {"open": True}, timeout_s=1)
+                await client.devices.sync("door", timeout_s=1)
             assert not watch.points
     assert await (await cluster.client("fleet", endpoints=other.address)).devices.get("door") is None
     assert await whose(client) == "ours"

@@ -372,13 +372,13 @@ async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(clust
     """STOPPED would say that the node cannot be reached, which is not known yet."""
     await cluster.create("fleet", eviction="EVICTION_NOEVICT")
     client = await cluster.client("fleet")
-    await client.devices.get("door")
+    await client.devices.sync("door")
     cluster.links.cut(between([CLIENTS], cluster.numbers))
     cluster.world.network.reset(CLIENTS)
     await asyncio.sleep(0.01)
 
     with pytest.raises(holdfast.DeadlineError, match="in the rest of the call's time"):
-        await client.devices.get("door", timeout_s=0.5)
+        await client.devices.sync("door", timeout_s=0.5)
 
 
 async def put_during_a_freeze(cluster, client):

@@ -19,6 +19,10 @@ async def level_of_read(client, key="k"):
     return (await client.get(key, level=Level.SESSION)).served.level
 
 
+def reading_at(node):
+    return patch("holdfast._session.router.Router.reader_of", return_value=node)
+
+
 def seen_by(client, other):
     """Whether the token of a client has all that another one has seen."""
     return wire.token_from_bytes(client.token).covers(wire.token_from_bytes(other.token))
@@ -84,7 +88,6 @@ async def test_a_frame_has_only_the_entries_of_the_places_that_it_reads(cluster)
 @pytest.mark.parametrize("way", ["update", "get", "watch", "condition", "list", "import"])
 @with_cluster()
 async def test_a_replica_that_is_behind_does_not_serve_an_older_device(cluster, way):
-    """The reader asks that replica, because it takes it for the leader."""
     await cluster.create("things", eviction="EVICTION_NOEVICT")
     (shard,) = await cluster.shards("things")
     leader = await cluster.leader(shard.group)
@@ -109,7 +112,7 @@ async def test_a_replica_that_is_behind_does_not_serve_an_older_device(cluster, 
     elif way == "import":
         reader.merge_token(writer.token)
 
-    with patch("holdfast.devices._remote.RemoteDevices._leader", return_value=behind):
+    with reading_at(behind):
         assert (await stranger.devices.get("door", level=Level.SESSION)).desired == {"n": 1}
         assert (await reader.devices.get("door", level=Level.SESSION)).desired == {"n": 2}
 
@@ -140,8 +143,8 @@ async def test_a_map_from_before_a_namespace_was_created_again_hides_no_entry_of
 
     assert reader._backend.map.group(shard.group) is None
     if what == "key":
-        with patch("holdfast._session.router.Router.reader_of", return_value=behind):
+        with reading_at(behind):
             assert (await reader.get(name, level=Level.SESSION)).revision == written.revision
     else:
-        with patch("holdfast.devices._remote.RemoteDevices._leader", return_value=behind):
+        with reading_at(behind):
             assert (await reader.devices.get(name, level=Level.SESSION)).desired == {"n": 2}

@@ -135,11 +135,14 @@ class NearSession(Session):
         kind: wire.Kind,
         level: int,
         timeout_s: float,
+        *,
+        make: type[Call] = Call,
         **how: bool,
     ) -> asyncio.Future[Answer]:
-        if level == Level.BOUNDED and key and (key.startswith(self.prefixes) or key in self._hot_until):
+        is_bounded_get = level == Level.BOUNDED and key and make is Call
+        if is_bounded_get and (key.startswith(self.prefixes) or key in self._hot_until):
             return self._get(key, _bound_of(kind), timeout_s, how)
-        call = super().submit(namespace, where, key, kind, level, timeout_s, **how)
+        call = super().submit(namespace, where, key, kind, level, timeout_s, make=make, **how)
         if level == WRITE:
             keys = [key] if key else _written_by(kind)
             self._writing.update(keys)
@@ -155,7 +158,7 @@ class NearSession(Session):
                 del self._writing[key]
 
     def _get(
-        self, key: bytes, bound_ms: int, timeout_s: float, how: dict[str, bool]
+        self, key: bytes, bound_ms: int, timeout_s: float, how: dict[str, Any]
     ) -> asyncio.Future[Answer]:
         answer: asyncio.Future[Answer] = self._loop.create_future()
         if (found := self.entries.hit(key, bound_ms)) is not None:

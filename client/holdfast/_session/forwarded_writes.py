@@ -4,6 +4,8 @@ Forwarded frames have no order, and a write that goes straight to the leader wou
 forwarded writes of a key take turns. A turn has those that queue at one stream before the first of them is
 sent. Later writes of the key, on whichever route, wait until all of the turn have their outcome.
 
+A node orders the writes of a device only within a frame, even at the leader. Each of them has its own turn.
+
 Invariant: a write waits only for earlier ones, as in `retry_queue.py`. So the two cannot block each other.
 """
 
@@ -14,6 +16,7 @@ from functools import partial
 from operator import attrgetter
 
 from holdfast._session.call import Call
+from holdfast._session.device_call import DeviceCall
 
 
 class _Turn:
@@ -30,6 +33,8 @@ class _Turn:
 
     def has_room_for(self, call: Call) -> bool:
         """Whether the call would follow the others in the same queue."""
+        if type(self.first) is DeviceCall:
+            return False
         is_queued = self.first.frame is None and not self.first.done()
         return is_queued and call.is_forwarded and call.node == self.node and not self.waiting
 
@@ -46,7 +51,7 @@ class ForwardedWrites:
         name = call.namespace, call.key
         turn = self.turns.get(name)
         if turn is None:
-            if not call.is_forwarded:
+            if not call.is_forwarded and type(call) is not DeviceCall:
                 return True
             turn = self.turns[name] = _Turn(call)
         elif call.sequence > turn.last_sequence and not turn.has_room_for(call):

@@ -3,7 +3,7 @@
 Invariants:
 
 - Every attempt sends the same fields under the same (session, sequence), so a shard recognises a write that
-  it has already applied.
+  it has already applied. For devices, see `device_call.py`.
 - `answered_below` never passes a write whose caller does not have its outcome yet.
 - An operation is *refused* only if every attempt was. One attempt in doubt makes it *unknown*.
 - Every call ends by its deadline. One timer for all calls ensures this.
@@ -33,6 +33,7 @@ from holdfast._session.call import LINEARIZABLE, SESSION, WRITE, Answer, Call, D
 from holdfast._session.claims import Span
 from holdfast._session.cluster_identity import ClusterIdentity, check_peer, origin_of, token_mismatch
 from holdfast._session.connection_failures import ConnectionFailures
+from holdfast._session.device_call import DeviceCall
 from holdfast._session.forwarded_writes import ForwardedWrites
 from holdfast._session.map_refresh import MapRefresh
 from holdfast._session.retry_queue import RetryQueue
@@ -230,11 +231,12 @@ class Session:
         *,
         is_place: bool = False,
         paced: bool = False,
+        make: type[Call] = Call,
     ) -> asyncio.Future[Answer]:
         """Starts an operation and returns the future of its answer.
 
         `where` routes it: a key, whose place is computed for each attempt from the current map; or, with
-        is_place, the place itself. paced: see `Call.paced`.
+        is_place, the place itself. paced: see `Call.paced`. make: the class of the call.
         """
         if self.closed or self.process.forks != fork_guard.count():
             self.check_usable()
@@ -242,7 +244,7 @@ class Session:
         self._sequence = sequence = self._sequence + 1
         table = self._reads if level else self._writes
         deadline = now + timeout_s
-        call = Call(self._loop, sequence, namespace, where, key, kind, level, now, deadline, table, is_place)
+        call = make(self._loop, sequence, namespace, where, key, kind, level, now, deadline, table, is_place)
         call.paced = paced
         if (binding := self.binding or CURRENT_BINDING.get()) is not None:
             call.bind(binding)
@@ -328,10 +330,10 @@ class Session:
             return
         if call.level == SESSION:
             self._prepare_session_read(call, shard)
-        if call.level > LINEARIZABLE:
-            node = self._reader_for(call, shard, now)
-        else:
-            node = self.router.leader_of(shard, now, call.tried)
+        is_weak = call.level > LINEARIZABLE
+        node = (
+            self._reader_for(call, shard, now) if is_weak else self.router.leader_of(shard, now, call.tried)
+        )
         call.node = node
         call.group = shard.group
         call.is_forwarded = False
@@ -341,8 +343,13 @@ class Session:
             if not stream.ready:
                 stream.backlog.append(call)
                 return
-        has_turns = call.is_forwarded or self._forwarded.turns
-        if has_turns and call.level == WRITE and call.key and not self._forwarded.may_send(call):
+        if not stream.takes_devices and type(call) is DeviceCall:
+            call.leave_stream()
+            return
+        has_turns = call.level == WRITE and (
+            call.is_forwarded or self._forwarded.turns or type(call) is DeviceCall
+        )
+        if has_turns and call.key and not self._forwarded.may_send(call):
             return
         if not (call.level or call.not_after):
             call.not_after = int(

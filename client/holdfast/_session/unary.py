@@ -66,6 +66,7 @@ async def call(
     once: bool = False,
     follows: bool = False,
     waits_s: float = 0.0,
+    doubt_began: float = 0.0,
 ) -> bytes:
     """Returns the response. Raises HoldfastError.
 
@@ -73,12 +74,12 @@ async def call(
 
     A write that nodes deduplicate has `repeated`, which returns the request to send after an unknown outcome,
     given the ms since that attempt began. Any other write has `once`: it is awaited until the deadline, and
-    repeated only after a refusal.
+    repeated only after a refusal. `doubt_began` is the loop's time of an earlier attempt in doubt, if any.
 
     With `follows`, the call continues in a cluster that replaces the session's, unless in doubt or bound.
     """
     session.check_usable()
-    clock, doubt_began = asyncio.get_running_loop().time, 0.0
+    clock = asyncio.get_running_loop().time
     tracer, is_write = session.tracer, once or repeated is not None
     deadline, lacking = clock() + timeout_s, set[str]()
     await session.wait_for_cluster(timeout_s)

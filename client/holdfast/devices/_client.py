@@ -16,18 +16,20 @@ from holdfast._shared import system
 from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
-from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
+from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
 from holdfast.devices._results import (
     Changes,
     Counts,
+    Desired,
     Device,
     Doubt,
     FleetChange,
     Updated,
     changes_of,
     counts_of,
+    desired_of,
     device_of,
     doubt_of,
     updated_of,
@@ -104,6 +106,7 @@ class Devices:
         resend: bool = False,
         if_revision: int | None = None,
         if_version: int | None = None,
+        row_version: int | None = None,
         timeout_s: float | None = None,
     ) -> Updated:
         """Patches the given sections, all or none, and returns what has changed. Creates a missing document.
@@ -118,6 +121,8 @@ class Devices:
             resend: the device gets all fields of `desired` again, whatever it reports.
             if_revision: raises ConditionFailedError unless this is the highest revision of these sections.
             if_version: the same for the document's version; 0: there must be no document.
+            row_version: `desired` is this version of a database row. It replaces the whole section, unless
+                the document has a newer version. Give {} for a deleted row. Needs feature level 7.
             timeout_s: for the call.
         """
         paths = replace if isinstance(replace, list | tuple) else None
@@ -134,6 +139,8 @@ class Devices:
             first_attempt=True,
             request_id=_new_request_id(),
         )
+        if row_version is not None:
+            _make_row(request, row_version)
         return updated_of(await self._call(request, timeout_s))
 
     async def get(
@@ -155,13 +162,23 @@ class Devices:
             fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
             timeout_s: for the call.
         """
-        request = pb.DevicesGetRequest(device=text(device, "device"), fetch=flag(fetch, "fetch"))
-        if level is not None or bound_ms is not None:
-            level = Level.BOUNDED if level is None else checked_level(level)
-            request.level = pb.DevicesGetRequest.Level.ValueType(level)
-            request.bound_ms = checked_bound(level, bound_ms, or_linearizable=False)
-        found = await self._call(request, timeout_s)
+        found = await self._call(_get_request(device, level, bound_ms, fetch), timeout_s)
         return device_of(found.document, found.age_ms) if found.HasField("document") else None
+
+    async def get_desired(
+        self,
+        device: str,
+        *,
+        level: Level | None = None,
+        bound_ms: int | None = None,
+        fetch: bool = False,
+        timeout_s: float | None = None,
+    ) -> Desired | None:
+        """Only the desired settings; None if there is no document. As `get`, but faster."""
+        request = _get_request(device, level, bound_ms, fetch)
+        request.view = pb.DevicesGetRequest.VIEW_DESIRED
+        found = await self._call(request, timeout_s)
+        return desired_of(found.document, found.age_ms) if found.HasField("document") else None
 
     async def sync(
         self,
@@ -346,6 +363,26 @@ class Devices:
         return await self._service.call(self._completed(request), self._client._timeout(timeout_s))
 
 
+def _get_request(device: str, level: Level | None, bound_ms: int | None, fetch: bool) -> pb.DevicesGetRequest:
+    request = pb.DevicesGetRequest(device=text(device, "device"), fetch=flag(fetch, "fetch"))
+    if level is not None or bound_ms is not None:
+        level = Level.BOUNDED if level is None else checked_level(level)
+        request.level = pb.DevicesGetRequest.Level.ValueType(level)
+        request.bound_ms = checked_bound(level, bound_ms, or_linearizable=False)
+    return request
+
+
+def _make_row(request: pb.DevicesUpdateRequest, version: int) -> None:
+    """Moves `desired` into `row`. No patch may remain: an older node would apply it and ignore the row."""
+    if request.reported or request.labels or request.replace_paths:
+        raise invalid("row_version", "cannot be combined with reported, labels or paths to replace")
+    if not request.desired:
+        raise invalid("desired", "is required with row_version: for a deleted row, give {}")
+    if not 0 <= (number := whole(version, "row_version")) < 1 << 64:
+        raise invalid("row_version", f"must be 0 to 2^64 - 1, not {number}")
+    request.row.version, request.row.desired, request.desired = number, request.desired, ""
+
+
 def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
     """For a selection without `where`. Nodes of earlier releases have neither Find nor Count."""
     fields: Any = {field.name: value for field, value in chosen.ListFields()}
@@ -412,6 +449,7 @@ class BlockingDevices(Adapter[Devices]):
 
     update = blocking(Devices.update)
     get = blocking(Devices.get)
+    get_desired = blocking(Devices.get_desired)
     sync = blocking(Devices.sync)
     watch = opening(Devices.watch, BlockingDeviceWatch)
     watch_fleet = opening(Devices.watch_fleet, BlockingFleetWatch)

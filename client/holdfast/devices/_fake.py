@@ -36,8 +36,11 @@ class FakeDevices:
     async def call(self, request: Any, timeout_s: float) -> Any:
         del timeout_s
         method = rpc_of(request).name
+        name = _NAMES.get(method, method.lower())
+        if method == "Get" and request.view == request.VIEW_DESIRED:
+            name = "get_desired"
         await asyncio.sleep(0)
-        with self._backend.calling("devices." + _NAMES.get(method, method.lower())):
+        with self._backend.calling("devices." + name):
             return await methods.UNARY[method](self, request)
 
     async def watch(self, request: Any) -> AsyncGenerator[Any]:

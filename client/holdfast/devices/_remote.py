@@ -1,4 +1,8 @@
-"""Calls holdfast.v1.Devices, first at the leader of the device's shard, which need not forward.
+"""Sends the calls for devices to a cluster.
+
+Get, update and delete are operations of the session's streams. The other calls go to holdfast.v1.Devices,
+first at the leader of the device's shard, which need not forward. So do those three at an older node, and for
+a caller that may not see the shard map, such as a device.
 
 Whatever an answer shows is added to what the session has seen: by its token, or else as a claim.
 """
@@ -6,6 +10,7 @@ Whatever an answer shows is added to what the session has seen: by its token, or
 from __future__ import annotations
 
 import asyncio
+import copy
 import logging
 import math
 import random
@@ -13,8 +18,9 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Final
 
-from holdfast._session import unary
+from holdfast._session import device_call, unary
 from holdfast._session.claims import Span
+from holdfast._session.device_call import DeviceCall, OlderNodeError
 from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import retry, system
@@ -24,6 +30,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.types import Outcome
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import devices_pb2 as pb
 
@@ -32,6 +39,10 @@ log = logging.getLogger("holdfast.devices")
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """A watch that is refused tries once more: a new API token or another node may be accepted."""
+
+
+def _left_s(deadline: float) -> float:
+    return max(0.01, deadline - system.monotonic())
 
 
 class RemoteDevices:
@@ -54,12 +65,51 @@ class RemoteDevices:
             raise unfinished_upgrade(field)
 
     async def call(self, request: Any, timeout_s: float) -> Any:
+        if not device_call.fits_stream(request):
+            return await self._call_unary(request, timeout_s)
+        if (tracer := self._session.tracer) is None or not tracer.lacks_span():
+            return await self._call_on_stream(request, timeout_s)
+        with tracer.span(f"Devices/{rpc_of(request).name}"):
+            return await self._call_on_stream(request, timeout_s)
+
+    async def _call_on_stream(self, request: Any, timeout_s: float) -> Any:
+        session, deadline = self._session, system.monotonic() + timeout_s
+        if not session.has_connected:
+            session.check_usable()
+            await session.wait_for_cluster(timeout_s)
+            timeout_s = _left_s(deadline)
+        namespace, device = request.namespace, request.device.encode()
+        if session.router.is_restricted and session.map.locate(namespace, device) is None:
+            return await self._call_unary(request, timeout_s)
+        kind, level = device_call.kind_of(request), device_call.level_of(request)
+        try:
+            result, _ = await session.submit(
+                namespace, device, device, kind, level, timeout_s, make=DeviceCall
+            )
+        except OlderNodeError as older:
+            doubt_began = older.doubt_began
+        else:
+            return getattr(result, device_call.FIELDS[type(request)])
+        return await self._call_older_node(request, _left_s(deadline), doubt_began)
+
+    async def _call_older_node(self, request: Any, timeout_s: float, doubt_began: float) -> Any:
+        if isinstance(request, pb.DevicesUpdateRequest) and request.HasField("row"):
+            raise unfinished_upgrade("row", 7)  # the node would only say that `desired` is missing
+        try:
+            return await self._call_unary(request, timeout_s, doubt_began)
+        except HoldfastError as failure:
+            if doubt_began:
+                raise failure.under(Outcome.UNKNOWN) from None
+            raise
+
+    async def _call_unary(self, request: Any, timeout_s: float, doubt_began: float = 0.0) -> Any:
         if hasattr(request, "with_token"):
+            request = copy.deepcopy(request)  # its caller may send it again, on a stream
             request.with_token = True
         if isinstance(request, pb.DevicesGetRequest):
             return await self._get(request, timeout_s)
         try:
-            response = await self._send(request, timeout_s)
+            response = await self._send(request, timeout_s, doubt_began)
         except ConditionFailedError:
             self._add_to_seen(request, None)
             raise
@@ -67,9 +117,7 @@ class RemoteDevices:
         return response
 
     async def _get(self, request: pb.DevicesGetRequest, timeout_s: float) -> Any:
-        session, began = self._session, system.monotonic()
-        session.check_usable()
-        await session.wait_for_cluster(timeout_s)  # the place of the device depends on the map
+        session, deadline = self._session, system.monotonic() + timeout_s
         seen, claims = session.seen, session.seen.claims.count
         place = session.map.units_of(request.namespace).placed(request.device.encode())
         span = span_of(request.namespace, KeyRange(place, place + b"\0"))
@@ -83,12 +131,12 @@ class RemoteDevices:
                 sent = seen.token_for([span])
                 request.token = wire.token_bytes(sent)
         try:
-            response = await self._send(request, max(0.01, began + timeout_s - system.monotonic()))
+            response = await self._send(request, timeout_s)
         except HoldfastError as refusal:
             if refusal.reason is not Reason.BAD_TOKEN or session.seen is seen:
                 raise
             request.ClearField("token")  # the session has moved to another cluster
-            return await self._get(request, began + timeout_s - system.monotonic())
+            return await self._get(request, _left_s(deadline))
         self._add_to_seen(request, response)
         if seen.claims and response.token:
             # Only the leader answers a token that it has not reached, and it does so by a linearizable read.
@@ -104,12 +152,12 @@ class RemoteDevices:
         span = span_of(request.namespace, shard.range if shard else EVERYWHERE)
         self._session.seen.add_encoded(getattr(response, "token", b""), span)
 
-    async def _send(self, request: Any, timeout_s: float) -> Any:
+    async def _send(self, request: Any, timeout_s: float, doubt_began: float = 0.0) -> Any:
         rpc, is_sync = rpc_of(request), isinstance(request, pb.DevicesSyncRequest)
         if not self._session.has_queues and not is_sync and (field := new_field(request)):
-            began = system.monotonic()
+            deadline = system.monotonic() + timeout_s
             await self._check_level(field, timeout_s)
-            timeout_s = max(0.01, began + timeout_s - system.monotonic())
+            timeout_s = _left_s(deadline)
 
         def repeated(waited_ms: int) -> bytes:
             if hasattr(request, "waited_ms"):
@@ -126,6 +174,7 @@ class RemoteDevices:
             repeated=repeated if rpc.name in WRITES and not once else None,
             once=once,
             follows=not once,
+            doubt_began=doubt_began,
         )
         return rpc.response.FromString(data)
 

@@ -27,6 +27,21 @@ class Section(dict[str, Any]):
     stamps: dict[str, Stamp]
 
 
+class Desired(dict[str, Any]):
+    """The desired settings of a device. Changing this dict changes nothing in the cluster.
+
+    Attributes:
+        revision, point: as in `Section`.
+        version, row_version, age_ms: as in `Device`.
+    """
+
+    revision: int
+    point: str
+    version: int
+    row_version: int | None
+    age_ms: int
+
+
 class _Aged:
     """Age and version are no fields, because programs may store or compare the fields that there are."""
 
@@ -60,8 +75,14 @@ class Connection:
     rejection_ms: int | None = None
 
 
+class _FromRow(_Aged):
+    """Keeps `row_version` out of the fields too."""
+
+    row_version: int | None = None
+
+
 @dataclass(frozen=True)
-class Device(_Aged):
+class Device(_FromRow):
     """A device's document. Times are ms since 1970.
 
     Attributes:
@@ -69,6 +90,7 @@ class Device(_Aged):
         delta: the desired fields that are not reported with the same value.
         heard_ms: its last sync or report, up to 30 s early. None: never.
         version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
+        row_version: the highest that an update has given. None: no update has given one.
         age_ms: from a mirror: how old the document may be. 0: it is from the primary.
         unfetched: a rollout waits for the device to fetch its settings.
         unconfirmed: JSON Pointers of fields that are not in sync after a rollout, though `delta` lacks them.
@@ -95,7 +117,7 @@ class Changes(_Aged):
         patch: the fields that were set, and None for those that were deleted.
         point: the next `since`. Store it together with the settings.
         full: `patch` is the whole section, and all other settings are gone.
-        missing: in a watch: there is no document.
+        missing: in a watch: there is no document. Keep the settings unless `full` is set too.
         version: of the document; 0 if nothing was missed.
         age_ms: from a mirror: how old the changes may be. 0: they are from the primary.
     """
@@ -125,19 +147,22 @@ class Updated(int):
             a change are left out. None: not known, because the answer to the first attempt was lost, or the
             node is of an earlier release.
         resent: the desired fields that kept their value and are sent again.
+        superseded: the document has a newer `row_version` than the update, and keeps its settings.
     """
 
     version: int
     created: bool
     changed: dict[str, dict[str, Any]] | None
     resent: dict[str, Any]
+    superseded: bool
 
 
 def updated_of(message: Any) -> Updated:
     found = Updated(message.revision)
     patched = {field.name: json.loads(text) for field, text in message.changes.ListFields()}
     found.version, found.created, found.resent = message.version, message.created, patched.pop("resent", {})
-    found.changed = patched if message.HasField("changes") else None
+    is_known = message.HasField("changes") or (message.superseded and not message.repeated)
+    found.changed, found.superseded = patched if is_known else None, message.superseded
     return found
 
 
@@ -145,6 +170,15 @@ def changes_of(message: Any) -> Changes:
     is_missing = getattr(message, "missing", False)
     changes = Changes(json.loads(message.patch or "{}"), message.point, message.full, is_missing)
     return changes._aged(message.age_ms, message.version)
+
+
+def desired_of(message: Any, age_ms: int) -> Desired:
+    section = message.desired
+    found = Desired(json.loads(section.json or "{}"))
+    found.revision, found.point = section.revision, section.point
+    found.version, found.age_ms = message.version, age_ms
+    found.row_version = message.row_version if message.HasField("row_version") else None
+    return found
 
 
 def device_of(message: Any, age_ms: int) -> Device:
@@ -158,6 +192,8 @@ def device_of(message: Any, age_ms: int) -> Device:
         message.created_ms,
         message.heard_ms or None,
     )._aged(age_ms, message.version)
+    if message.HasField("row_version"):
+        object.__setattr__(device, "row_version", message.row_version)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
     if message.unconfirmed:

@@ -120,6 +120,7 @@ class NodeStream(Link):
         self._listener = listener
         self.feature_level = 0
         self.takes_traces = False
+        self.takes_devices = False
         self.forwards = False
         self.is_awaited = True  # it may be ready in a moment, so calls do not go around it yet
         self.is_foreign = False  # it leads to another cluster than its session's
@@ -295,6 +296,7 @@ class NodeStream(Link):
         self.forwards = welcome.forwards
         self.feature_level = welcome.feature_level
         self.takes_traces = welcome.takes_traces
+        self.takes_devices = welcome.takes_devices
         self._listener.on_welcome(self, welcome)
         trust_connection_of(self._rpc)
 

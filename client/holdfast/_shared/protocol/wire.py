@@ -139,12 +139,12 @@ def get(level: Level, bound_ms: int = 0, or_linearizable: bool = False) -> bytes
 
 
 def as_linearizable(kind: bytes) -> bytes:
-    """A get or scan at level SESSION, changed to LINEARIZABLE."""
+    """A read at level SESSION, changed to LINEARIZABLE."""
     message = OperationMessage.FromString(kind)
-    if message.HasField("scan"):
-        message.scan.level = types_pb2.LEVEL_LINEARIZABLE
-        return message.SerializeToString()
-    return b"\x42\x00"
+    if message.HasField("get"):
+        return b"\x42\x00"
+    getattr(message, kind_name(kind)).level = types_pb2.LEVEL_LINEARIZABLE
+    return message.SerializeToString()
 
 
 def as_cached(kind: Kind) -> bytes:

@@ -190,3 +190,38 @@ def test_a_stored_schema_keeps_working_although_it_would_be_refused_today(client
     client.devices.update("d", {"a": 1})
     with pytest.raises(holdfast.InvalidError, match="desired/a"):
         client.devices.update("d", {"a": 2})
+
+
+def test_desired_can_be_read_alone(client):
+    assert client.devices.get_desired("d") is None
+    done = client.devices.update("d", {"a": 1}, reported={"b": 2})
+    found = client.devices.get_desired("d")
+    assert (found, found.revision, found.version, found.row_version) == ({"a": 1}, done, 1, None)
+    assert not client.devices.sync("d", found.point)
+
+
+def test_a_row_replaces_desired_unless_it_is_older(client):
+    devices = client.devices
+    devices.update("d", {"a": 1}, row_version=0)
+    assert devices.get("d").row_version == 0
+    assert not devices.update("d", {"b": 2}, row_version=2).superseded
+    late = devices.update("d", {"c": 3}, row_version=1)
+    assert (late.superseded, late.changed) == (True, {})
+    assert (devices.get_desired("d"), devices.get_desired("d").row_version) == ({"b": 2}, 2)
+
+
+@pytest.mark.parametrize(
+    "given", [{"row_version": -1}, {"row_version": "1"}, {"desired": None}, {"labels": {"a": "b"}}]
+)
+def test_a_bad_row_is_not_sent(client, given):
+    with pytest.raises(holdfast.InvalidError, match="row_version"):
+        client.devices.update("d", **{"desired": {}, "row_version": 1} | given)
+
+
+def test_a_missing_document_clears_settings_only_if_it_was_deleted(client):
+    client.devices.update("deleted", {"a": 1})
+    client.devices.delete("deleted")
+    for name, left in {"unknown": {"a": 1}, "deleted": {}}.items():
+        with client.devices.watch(name) as watch:
+            changes = watch.next(10)
+        assert (changes.missing, changes.applied_to({"a": 1})) == (True, left)
