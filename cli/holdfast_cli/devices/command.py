@@ -149,7 +149,9 @@ def _done(options: Options, device: str, done: Updated, *, is_new: bool = False)
         note(f"device {device!r} is created")
     if options.is_json:
         found = {"version": done.version, "created": created, "changed": done.changed, "resent": done.resent}
-        print_json({"device": device, "revision": int(done), **found})
+        print_json({"device": device, "revision": int(done), **found, "superseded": done.superseded})
+    elif done.superseded:
+        click.echo(f"revision {done}: superseded, because the document has a newer row version")
     elif done.changed is None:
         click.echo(f"revision {done}: applied, but the node has not reported whether anything has changed")
     else:
@@ -193,7 +195,8 @@ def show(options: Options, device: str, namespace: str) -> None:
         stamps = {
             n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in showing.SECTIONS
         }
-        print_json({**showing.fields(found), "point": found.desired.point, "stamps": stamps})
+        more = {"row_version": found.row_version, "point": found.desired.point, "stamps": stamps}
+        print_json(showing.fields(found) | more)
         return
     heard = f"last heard: {time_text(found.heard_ms or 0) or 'never'}"
     click.echo(
@@ -201,6 +204,8 @@ def show(options: Options, device: str, namespace: str) -> None:
     )
     if found.version:
         click.echo(f"version: {found.version}")
+    if found.row_version is not None:
+        click.echo(f"row version: {found.row_version}")
     click.echo(
         "revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in showing.SECTIONS)
     )
@@ -231,6 +236,10 @@ def show(options: Options, device: str, namespace: str) -> None:
     "--resend", is_flag=True, help="Send the given values to the device even if they have not changed."
 )
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
+@click.option(
+    "--row-version", type=click.IntRange(0, 2**64 - 1), metavar="N",
+    help="Replace all desired settings with this version of a database row, unless a newer one is stored.",
+)  # fmt: skip
 @_if_revision
 @_if_version
 @wait_option
@@ -250,6 +259,9 @@ def set_fields(
         raise click.UsageError("give PATH=VALUE or --file" + ", or --label" * (not labels))
     if replace and paths:
         raise click.UsageError("give --replace or --replace-path, not both")
+    is_row = given["row_version"] is not None
+    if is_row and (paths or labels):
+        raise click.UsageError("--row-version cannot be combined with --replace-path or --label")
     replaced = [assignments.path_of(path) for path in paths]
     for path in replaced:
         if patches.at(typed, path) is None:
@@ -265,7 +277,7 @@ def set_fields(
         before: Fields = found.desired if found else {}
         patch = _meant(typed, words, before, literal=literal)
         done = await devices.update(device, patch, **given)
-        if patch and not replace:
+        if patch and not (replace or is_row):
             _note_merged(words, patch, before, replaced)
         return done, is_new
 
@@ -273,7 +285,7 @@ def set_fields(
     if wait:
         ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
     _done(options, device, done, is_new=is_new)
-    if typed and done.changed == {} and not done.resent and not given["resend"]:
+    if typed and done.changed == {} and not (done.resent or done.superseded or given["resend"]):
         note("nothing is sent to the device; --resend sends the values again")
 
 

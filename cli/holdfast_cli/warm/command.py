@@ -22,6 +22,9 @@ EXAMPLES = """
 # Store database rows as JSON, for Cached(prefix="device/", ttl=600)
 $ holdfast warm --database postgresql://db/fleet --query "SELECT * FROM devices" --prefix device/ --ttl 10m
 
+# Fill the desired settings of devices from their table
+$ holdfast warm --devices --database postgresql://db/fleet --query "SELECT id, row_version, mode FROM lamps"
+
 # Load a file; after an interruption, the same command resumes
 $ holdfast warm --file settings.csv --ttl 1h --state warm.state
 
@@ -41,6 +44,7 @@ def register(root: click.Group) -> None:
     metavar="SELECT",
     help="The query for --database. It runs once, and its first column is the key.",
 )
+@click.option("--devices", is_flag=True, help="Store each row of --query as a device's desired settings.")
 @click.option(
     "--serializer",
     type=click.Choice(["json", "text"]),
@@ -75,7 +79,7 @@ def register(root: click.Group) -> None:
 def warm(
     options: Options, url: str | None, query: str | None, serializer: str | None, file: Path | None,
     cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,
-    rate: int, state: Path | None, namespace: str, **how: Any,
+    rate: int, state: Path | None, devices: bool, namespace: str, **how: Any,
 ) -> None:  # fmt: skip
     """Warms the cache from a database, a file or a cluster.
 
@@ -86,13 +90,16 @@ def warm(
     besides the key is called value, only that value is stored. If a database row changes after it was read
     but before it is written, the key can stay stale until it expires.
 
+    With --devices, the first column names a device, and one must be called row_version. The others are its
+    settings, or one JSON column called desired. They replace all desired settings, unless those are newer.
+
     Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
     all.
     """
     if [url, file, cluster].count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")
-    if (url is None) != (query is None) or (url and not ttl_ms):
-        raise click.UsageError("--database goes with --query and --ttl")
+    if (url is None) != (query is None) or (url and not ttl_ms and not devices):
+        raise click.UsageError("--database goes with --query" + " and --ttl" * (not devices))
     asked, is_pipe = Asked(**how), str(file) == "-"
     for given, needed, message in (
         (asked != Asked(), file, "--format and the other options for files need --file"),
@@ -100,12 +107,16 @@ def warm(
         (from_namespace, cluster, "--from-namespace needs --cluster"),
         (stale_ms, ttl_ms, "--stale-for needs --ttl"),
         (serializer, url, "--serializer needs --database"),
+        (devices, url, "--devices needs --database"),
+        (devices, not (ttl_ms or serializer), "--devices cannot be combined with --ttl or --serializer"),
     ):
         if given and not needed:
             raise click.UsageError(message)
     version = _version(file, asked) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
-    work, start = warming.Warming(rate, ttl_ms or 0, stale_ms or 0, state, repr(job)), parse_bytes(prefix)
+    kind = warming.DeviceWarming if devices else warming.Warming
+    work = kind(rate, ttl_ms or 0, stale_ms or 0, state, repr(job) + " devices" * devices)
+    start = parse_bytes(prefix)
 
     async def fill() -> None:
         size, at = work.page_rows, work.position
@@ -114,7 +125,7 @@ def warm(
         elif cluster is not None:
             pages = sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
         else:
-            pages = database.pages(url or "", query or "", start, size, at, serializer)
+            pages = database.pages(url or "", query or "", start, size, at, serializer, devices=devices)
         async with open_client(options, namespace) as client, aclosing(pages):
             before = await evictions.eviction_counters(options, client)
             await work.run(client, pages)

@@ -1,4 +1,4 @@
-"""The rows of a query, as `Cached` would store them.
+"""The rows of a query, as `Cached` would store them, or as the settings of devices.
 
 The query runs once, at the database's pace, into a temporary SQLite file. So a low rate keeps no transaction
 open, the first row of each key is found in bounded memory, and the order of the keys gives a position that
@@ -22,20 +22,22 @@ from holdfast.patterns._values.default import ROW, TAGGED
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BadRow, Row, check_sizes
-from holdfast_cli.warm import drivers
+from holdfast_cli.warm import device_rows, drivers
 from holdfast_cli.warm.sources import Pages
 
 SILENCE_S: Final = 60.0
 _POLL_S: Final = 1.0
 
 
-async def pages(url: str, query: str, prefix: bytes, size: int, at: Any, serializer: str | None) -> Pages:
+async def pages(
+    url: str, query: str, prefix: bytes, size: int, at: Any, serializer: str | None, *, devices: bool
+) -> Pages:
     """The position has the last key. Raises CommandError."""
     engine = drivers.engine_of(url)
     after = bytes.fromhex(at["after"]) if isinstance(at, dict) else None
     if at is not None and after is None:  # a key in the database's order, which need not be byte order
         note("the state file is from an earlier version: starting over, which does not change existing keys")
-    spool = _Spool(prefix, serializer)
+    spool = (_DeviceSpool if devices else _Spool)(prefix, serializer)
     fill = partial(drivers.execute, engine, query, spool.fill, keeps_json_text=serializer == "text")
     filling = asyncio.ensure_future(in_new_thread(fill))
     try:
@@ -144,3 +146,29 @@ class _Spool:
         except BadValueError:
             return None
         return ROW + data.removeprefix(TAGGED) if data and data.startswith(TAGGED) else data
+
+
+class _DeviceSpool(_Spool):
+    """The newest row of each device, or why one of its rows is bad."""
+
+    def fill(self, result: drivers.Result) -> None:
+        if device_rows.VERSION_COLUMN not in result.names[1:] or len(result.names) < 3:
+            raise CommandError(
+                "with --devices, --query needs the device's name first, a column called"
+                f" {device_rows.VERSION_COLUMN}, and the settings; it has {result.names}"
+            )
+        super().fill(result)
+
+    def _add(self, key: bytes | None, value: bytes | None, problem: str | None) -> None:
+        known = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()
+        if known and known[0]:
+            version = device_rows.version_of(known[0])
+            if value is None or device_rows.version_of(value) > version:
+                self.file.execute("DELETE FROM rows WHERE key = ?", [key])
+            elif device_rows.version_of(value) < version:
+                return
+        super()._add(key, value, problem)
+
+    def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
+        del key
+        return device_rows.encode(dict(zip(result.names[1:], values[1:], strict=True)))

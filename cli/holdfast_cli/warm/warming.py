@@ -15,13 +15,21 @@ from typing import Any, Final
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.retry import is_unstored
 from holdfast.client import Client
-from holdfast.errors import BusyError, ConditionFailedError, InvalidError, UnknownOutcomeError
+from holdfast.errors import (
+    BusyError,
+    ConditionFailedError,
+    HoldfastError,
+    InvalidError,
+    Reason,
+    UnknownOutcomeError,
+)
 from holdfast.patterns._caching import caching
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.data.state_files import read_state, write_state
 from holdfast_cli.files.redis.keys import ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
+from holdfast_cli.warm import device_rows
 from holdfast_cli.warm.sources import Pages
 
 JITTER: Final = 0.1
@@ -76,7 +84,10 @@ class Warming:
     async def _add(self, client: Client, row: Row | BadRow) -> None:
         if isinstance(row, BadRow):
             self._skip(f"line {row.line}: {row.problem}" if row.line else row.problem)
-            return
+        else:
+            await self._store(client, row)
+
+    async def _store(self, client: Client, row: Row) -> None:
         ttl_ms = ttl_now_ms(row) or (
             self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms
         )
@@ -105,3 +116,16 @@ class Warming:
 
     def summary(self) -> str:
         return "{added} added, {present} already there, {bad} skipped".format(**self.counts)
+
+
+class DeviceWarming(Warming):
+    """Stores each row as the desired settings of a device."""
+
+    async def _store(self, client: Client, row: Row) -> None:
+        try:
+            self.counts["added" if await device_rows.store(client, row) else "present"] += 1
+        except HoldfastError as problem:
+            is_invalid = isinstance(problem, InvalidError) and problem.field.startswith(("desired", "device"))
+            if not is_invalid and problem.reason is not Reason.WRONG_TYPE:
+                raise  # the other rows would fail too
+            self._skip(f"{row.key[:80]!r}: {problem.message}")

@@ -212,3 +212,13 @@ def test_what_a_file_loses_is_named(console):
     ).stderr
     assert ("$metadata and $version" in said, "1e-400 becomes 0.0" in said) == (True, True)
     assert desired(console, "new") == {"a": 1.1, "b": 0.0}
+
+
+def test_a_row_version_replaces_the_settings_unless_it_is_older(console):
+    assert not console.json("device", "set", "lamp-1", "a=1", "--row-version", "5")["superseded"]
+    late = device(console, "set lamp-1 b=1 --row-version 4")
+    assert (late.exit_code, "superseded" in late.stdout, late.stderr) == (0, True, "")
+    assert desired(console) == {"a": 1}
+    assert "row version: 5\n" in device(console, "show lamp-1").stdout
+    device(console, "set lamp-1 {} --row-version 6")
+    assert (desired(console), console.json("device", "show", "lamp-1")["row_version"]) == ({}, 6)

@@ -164,3 +164,38 @@ def test_keys_that_expire_during_an_interruption_do_not_shift_the_position(conso
     monkeypatch.setattr(keys, "now_ms", lambda: 6000)
 
     assert console.json(*words) == {"added": 100, "present": 0, "bad": 0}
+
+
+def warm_devices(console: Warm, columns: str, rows: str):
+    query = f"WITH t (id, {columns}) AS (VALUES {rows}) SELECT * FROM t"
+    return console.run("warm", "--devices", "--database", console.url, "--query", query, "-o", "json")
+
+
+def test_a_device_gets_its_newest_row(console):
+    """Of the query's rows and the one that it has. NULL is no setting."""
+    for name, version in (("old", "1"), ("new", "9")):
+        console.run("device", "set", name, "c=0", "--row-version", version)
+    rows = "('old', 2, 2, 2), ('old', 4, 4, NULL), ('old', 3, 3, 3), ('new', 8, 8, 8)"
+
+    result = warm_devices(console, "a, row_version, b", rows)
+
+    assert json.loads(result.stdout) == {"added": 1, "present": 1, "bad": 0}
+    assert [console.json("device", "show", name)["desired"] for name in ("old", "new")] == [
+        {"a": 4},
+        {"c": 0},
+    ]
+
+
+def test_bad_rows_of_devices_do_not_stop_the_others(console):
+    bad = "(2, NULL, '{}'), (3, -1, '{}'), (4, 1, NULL), (5, 1, '[]'), (6, 1, 7), (x'ff', 1, '{}')"
+
+    result = warm_devices(console, "row_version, desired", bad + """, (1, 1, '{"a": 1}')""")
+
+    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 1, "present": 0, "bad": 6})
+    assert console.json("device", "show", "1")["desired"] == {"a": 1}
+
+
+@pytest.mark.parametrize(("columns", "row"), [("version, a", "(1, 1, 1)"), ("row_version", "(1, 1)")])
+def test_a_query_for_devices_needs_a_version_and_settings(console, columns, row):
+    """Without settings it would empty every device."""
+    assert "a column called row_version, and the settings" in warm_devices(console, columns, row).stderr

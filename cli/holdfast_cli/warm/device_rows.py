@@ -1,0 +1,54 @@
+"""Turns the rows of a query into the desired settings of devices, for `warm --devices`.
+
+On its way from the query to the cluster, a row is one value: its version, followed by its settings as JSON.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Any, Final
+
+from holdfast._shared.documents import patches
+from holdfast.client import Client
+from holdfast.errors import InvalidError
+
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import Row
+
+VERSION_COLUMN: Final = "row_version"
+_VERSION_BYTES: Final = 8
+
+
+def encode(columns: dict[str, Any]) -> bytes:
+    """columns: all but the device's name. Raises RowError."""
+    settings: Any = {name: _without_decimals(cell) for name, cell in columns.items()}
+    version = settings.pop(VERSION_COLUMN)
+    if type(version) is not int or not 0 <= version < 256**_VERSION_BYTES:
+        raise RowError(f"{VERSION_COLUMN} must be an integer from 0 to 2^64 - 1, not {version!r:.80}")
+    if list(settings) == ["desired"]:
+        settings = settings["desired"]
+    if settings is None:
+        raise RowError("desired is NULL: select '{}' for a device that has no settings")
+    try:
+        read = patches.parsed if isinstance(settings, str) else patches.checked
+        return version.to_bytes(_VERSION_BYTES) + patches.dumps(read(settings, "desired")).encode()
+    except InvalidError as problem:
+        raise RowError(problem.message) from None
+
+
+def _without_decimals(cell: Any) -> Any:
+    if isinstance(cell, Decimal):
+        return int(cell) if cell.is_finite() and cell == int(cell) else float(cell)
+    return [*map(_without_decimals, cell)] if isinstance(cell, list) else cell
+
+
+def version_of(value: bytes) -> int:
+    return int.from_bytes(value[:_VERSION_BYTES])
+
+
+async def store(client: Client, row: Row) -> bool:
+    """Returns False if the document has these settings already, or a newer row. Raises HoldfastError."""
+    device = row.key.decode(errors="surrogateescape")  # the SDK refuses a name that is not text
+    version, settings = version_of(row.value), row.value[_VERSION_BYTES:].decode()
+    done = await client.devices.update(device, patches.loads(settings), row_version=version)
+    return done.created or done.changed != {}
