@@ -258,7 +258,7 @@ async def test_a_call_leaves_a_cut_off_node_behind_a_load_balancer(cluster, is_o
         await client.put("k", "0")
         await cut_off(cluster, follower)
         if is_of_device:
-            assert await client.devices.get("door") is None
+            assert not (await client.devices.sync("door")).patch
         else:
             assert (await client.increment("k")).value == 1
 

@@ -18,7 +18,8 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Final
 
-from holdfast._session import device_call, unary
+from holdfast._session import unary
+from holdfast._session.call import LINEARIZABLE, WRITE
 from holdfast._session.claims import Span
 from holdfast._session.device_call import DeviceCall, OlderNodeError
 from holdfast._session.seen import span_of
@@ -39,6 +40,36 @@ log = logging.getLogger("holdfast.devices")
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """A watch that is refused tries once more: a new API token or another node may be accepted."""
+_FIELDS: Final[dict[type, str]] = {
+    pb.DevicesGetRequest: "get_device",
+    pb.DevicesUpdateRequest: "update_device",
+    pb.DevicesDeleteRequest: "delete_device",
+}
+"""The field of Operation, and of Result, for each type of request."""
+
+
+def _fits_stream(request: Any) -> bool:
+    """Whether a session may send this request of the service Devices as an operation."""
+    if isinstance(request, pb.DevicesUpdateRequest):
+        return bool(request.request_id) and not request.with_documents
+    if isinstance(request, pb.DevicesDeleteRequest):
+        return bool(request.created_ms)
+    return isinstance(request, pb.DevicesGetRequest)
+
+
+def _kind_of(request: Any) -> bytes:
+    """Encodes Operation.kind, without the namespace, which the frame has."""
+    field = _FIELDS[type(request)]
+    message = wire.OperationMessage(**{field: request})
+    getattr(message, field).ClearField("namespace")
+    return message.SerializeToString()
+
+
+def _level_of(request: Any) -> int:
+    """Returns `Call.level`. A fetch may have to write, so it goes to the leader."""
+    if not isinstance(request, pb.DevicesGetRequest):
+        return WRITE
+    return LINEARIZABLE if request.fetch else request.level or LINEARIZABLE
 
 
 def _left_s(deadline: float) -> float:
@@ -65,7 +96,7 @@ class RemoteDevices:
             raise unfinished_upgrade(field)
 
     async def call(self, request: Any, timeout_s: float) -> Any:
-        if not device_call.fits_stream(request):
+        if not _fits_stream(request):
             return await self._call_unary(request, timeout_s)
         if (tracer := self._session.tracer) is None or not tracer.lacks_span():
             return await self._call_on_stream(request, timeout_s)
@@ -81,7 +112,7 @@ class RemoteDevices:
         namespace, device = request.namespace, request.device.encode()
         if session.router.is_restricted and session.map.locate(namespace, device) is None:
             return await self._call_unary(request, timeout_s)
-        kind, level = device_call.kind_of(request), device_call.level_of(request)
+        kind, level = _kind_of(request), _level_of(request)
         try:
             result, _ = await session.submit(
                 namespace, device, device, kind, level, timeout_s, make=DeviceCall
@@ -89,7 +120,7 @@ class RemoteDevices:
         except OlderNodeError as older:
             doubt_began = older.doubt_began
         else:
-            return getattr(result, device_call.FIELDS[type(request)])
+            return getattr(result, _FIELDS[type(request)])
         return await self._call_older_node(request, _left_s(deadline), doubt_began)
 
     async def _call_older_node(self, request: Any, timeout_s: float, doubt_began: float) -> Any:
