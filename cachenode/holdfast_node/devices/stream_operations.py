@@ -20,6 +20,7 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES, is_from_primary
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.rpc.cache.device_operations import KINDS, Done
 from holdfast_node.shard.origin import Origin
@@ -30,9 +31,10 @@ _WAITED_MS_MAX = 2**32 - 1
 
 
 class StreamOperations:
-    """Implements `DeviceOperations`."""
+    """Implements `DeviceOperations`. In the metrics, an operation counts as a call of its method."""
 
-    def __init__(self, service: DevicesService) -> None:
+    def __init__(self, context: NodeContext, service: DevicesService) -> None:
+        self._context = context
         self._service = service
 
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
@@ -56,11 +58,11 @@ class StreamOperations:
             request.waited_ms = min(
                 request.waited_ms + int(1000 * (call.began - frame.began)), _WAITED_MS_MAX
             )
-        self._service.enter(KINDS[kind], request, call, partial(_finish, kind, done))
+        self._service.enter(KINDS[kind], request, call, partial(self._finish, kind, call, done))
 
-    def response_to_get(self, namespace: str, op: Op, found: OpResult, origin: Origin) -> bytes | None:
+    def response_to_get(self, frame: Batch, op: Op, found: OpResult, origin: Origin) -> bytes | None:
         """Leaves to `start` every refusal, and all that must write, wait or read another key."""
-        service, call, value = self._service, op.feature, found.value or b""
+        service, namespace, call, value = self._service, frame.namespace, op.feature, found.value or b""
         assert isinstance(call, DeviceCall), "it is the get of a device"
         if (
             call.namespace not in ("", namespace)
@@ -76,18 +78,20 @@ class StreamOperations:
             document = Document(call.device, value, found.revision, origin.stamp_ms, service.home(namespace))
             if document.has_leapt or views.needs_bridge_run(document, call.view):
                 return None
-            return views.response(document, call.view).SerializeToString()
+            response = views.response(document, call.view)
         except HoldfastError:
             return None
+        self._context.traffic.called("Devices/Get", self._context.now() - frame.began)
+        return response.SerializeToString()
 
-
-def _finish(kind: str, done: Done, outcome: Any, origin: Origin | None) -> None:
-    if isinstance(outcome, HoldfastError):
-        done(outcome.with_traceback(None), origin)
-    elif isinstance(outcome, Exception):
-        log.error("devices.failed operation=%s", kind, exc_info=outcome)
-        message = f"{kind} failed inside the node; its log has the stack: please report it"
-        done(error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN), None)
-    else:
-        getattr(result := pb.Result(), kind).CopyFrom(outcome)
-        done(result, origin)
+    def _finish(self, kind: str, call: Call, done: Done, outcome: Any, origin: Origin | None) -> None:
+        self._context.traffic.called(f"Devices/{KINDS[kind]}", self._context.now() - call.began)
+        if isinstance(outcome, HoldfastError):
+            done(outcome.with_traceback(None), origin)
+        elif isinstance(outcome, Exception):
+            log.error("devices.failed operation=%s", kind, exc_info=outcome)
+            message = f"{kind} failed inside the node; its log has the stack: please report it"
+            done(error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN), None)
+        else:
+            getattr(result := pb.Result(), kind).CopyFrom(outcome)
+            done(result, origin)

@@ -480,7 +480,7 @@ class NodeParts:
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range
         create_namespace = partial(jobs.create, admin["CreateNamespace"])
-        self._cache.attach_devices(StreamOperations(devices))
+        self._cache.attach_devices(StreamOperations(context, devices))
         for_devices = devices.methods()
         methods = [
             *for_devices,

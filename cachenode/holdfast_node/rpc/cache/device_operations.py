@@ -31,5 +31,5 @@ class DeviceOperations(Protocol):
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
         """Authorizes the operation and starts it. Raises HoldfastError."""
 
-    def response_to_get(self, namespace: str, op: Op, found: OpResult, origin: Origin) -> bytes | None:
+    def response_to_get(self, frame: Batch, op: Op, found: OpResult, origin: Origin) -> bytes | None:
         """Encodes the response from the value of the device's key. None: the operation needs `start`."""
