@@ -67,6 +67,8 @@ final class Connection {
     int node;
     /** False for a node of release 0.4.0, which also sends no tokens for watches and devices. */
     boolean forwards;
+    /** False for a node of release 0.5.0 or earlier, which serves devices only in unary calls. */
+    boolean takesDevices;
     /** It gets no new calls, and is closed when the others have their results. */
     boolean isRetired;
     /** Why it has ended. Null: it has not. */
@@ -221,6 +223,7 @@ final class Connection {
     private void welcome(Welcome welcome, long now) {
         node = welcome.getNode();
         forwards = welcome.getForwards();
+        takesDevices = welcome.getTakesDevices();
         liveness = new Liveness(now, (now - openedAt) / HANDSHAKE_ROUND_TRIPS, link.silences);
         window = new Window(welcome.getFramesInFlightMax(), liveness.roundTripMs());
         // After a proxy's GOAWAY the stream would still work, but no other call would.

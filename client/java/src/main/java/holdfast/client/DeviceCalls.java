@@ -2,16 +2,21 @@ package holdfast.client;
 
 import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Get;
+import holdfast.v1.CacheOuterClass.Operation;
+import holdfast.v1.CacheOuterClass.Result;
 import holdfast.v1.DevicesGrpc;
 import holdfast.v1.DevicesOuterClass.DevicesDeleteRequest;
+import holdfast.v1.DevicesOuterClass.DevicesDeleteResponse;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest;
+import holdfast.v1.DevicesOuterClass.DevicesGetRequest.View;
 import holdfast.v1.DevicesOuterClass.DevicesGetResponse;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateResponse;
+import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import java.util.UUID;
 
-/** The unary calls of {@link Devices}. A document's key is the name of its device. */
+/** The calls of {@link Devices}, in frames and in unary form. A document's key is the name of its device. */
 final class DeviceCalls {
     private DeviceCalls() {}
 
@@ -19,13 +24,47 @@ final class DeviceCalls {
         return Codec.UTF8.encode().apply(device);
     }
 
-    /** Reads a document. */
-    static final class Read extends Call<DevicesGetResponse> {
-        private final Get freshness;
-
-        Read(String device, Get freshness) {
+    /** Its request makes a retry count once, so it needs no identity, and each attempt has a new sequence. */
+    private abstract static class DeviceCall<T> extends FramedCall<T> {
+        DeviceCall(String device) {
             super(keyOf(device));
+        }
+
+        @Override
+        boolean needsIdentity() {
+            return false;
+        }
+
+        @Override
+        boolean isSupportedBy(Connection connection) {
+            return connection.takesDevices;
+        }
+
+        @Override
+        Types.Error problem() {
+            if (size() <= OPERATION_BYTES_MAX) return null;
+            return Failures.invalid("device", "the name and the patches are too large: " + size() + " bytes");
+        }
+
+        Operation.Builder operation() {
+            return Operation.newBuilder().setSequence(sequence);
+        }
+
+        DevicesGetRequest.Builder readRequest(Get freshness, View view) {
+            var request = DevicesGetRequest.newBuilder().setDeviceBytes(key).setView(view);
+            return request.setLevelValue(freshness.getLevelValue()).setBoundMs(freshness.getBoundMs());
+        }
+    }
+
+    /** Reads a document. */
+    static final class Read extends DeviceCall<DevicesGetResponse> {
+        private final Get freshness;
+        private final View view;
+
+        Read(String device, Get freshness, View view) {
+            super(device);
             this.freshness = freshness;
+            this.view = view;
         }
 
         @Override
@@ -34,11 +73,22 @@ final class DeviceCalls {
         }
 
         @Override
+        Operation encode() {
+            var get = mustBeLinearizable ? Options.LINEARIZABLE.get() : freshness;
+            return operation().setGetDevice(readRequest(get, view)).build();
+        }
+
+        @Override
+        boolean accept(Result answer) {
+            result = answer.getGetDevice();
+            return true;
+        }
+
+        @Override
         void send(UnaryAttempt attempt) {
-            var request = DevicesGetRequest.newBuilder().setNamespace(attempt.namespace());
+            var request = readRequest(freshness, view).setNamespace(attempt.namespace());
             var get = attempt.freshness(token -> request.setToken(token.toByteString()));
-            request.setDeviceBytes(key).setWithToken(true);
-            request.setLevelValue(get.getLevelValue()).setBoundMs(get.getBoundMs());
+            request.setLevelValue(get.getLevelValue()).setWithToken(true);
             attempt.start(DevicesGrpc.getGetMethod(), request.build(), response -> {
                 attempt.learn(response.getToken(), get.getLevel() == Level.LEVEL_LINEARIZABLE);
                 result = response;
@@ -48,13 +98,13 @@ final class DeviceCalls {
     }
 
     /** Patches a document. The document remembers the request id, so a retry counts once. */
-    static final class Update extends Call<DevicesUpdateResponse> {
-        private final DevicesUpdateRequest.Builder request;
+    static final class Update extends DeviceCall<DevicesUpdateResponse> {
+        private final DevicesUpdateRequest patches;
+        private final String requestId = UUID.randomUUID().toString();
 
         Update(String device, DevicesUpdateRequest patches) {
-            super(keyOf(device));
-            request = patches.toBuilder().setDevice(device).setWithToken(true);
-            request.setRequestId(UUID.randomUUID().toString());
+            super(device);
+            this.patches = patches;
         }
 
         @Override
@@ -63,30 +113,46 @@ final class DeviceCalls {
         }
 
         @Override
-        boolean needsIdentity() {
-            return false;
+        int size() {
+            return key.size() + requestId.length() + patches.getSerializedSize();
+        }
+
+        @Override
+        Operation encode() {
+            return operation().setUpdateDevice(request()).build();
+        }
+
+        @Override
+        boolean accept(Result answer) {
+            result = answer.getUpdateDevice();
+            return true;
         }
 
         @Override
         void send(UnaryAttempt attempt) {
-            request.setNamespace(attempt.namespace()).setFirstAttempt(!isInDoubt);
-            if (isInDoubt) request.setWaitedMs((int) (1 + sentAt - doubtSince));
+            var request = request().setNamespace(attempt.namespace()).setWithToken(true);
             attempt.start(DevicesGrpc.getUpdateMethod(), request.build(), response -> {
                 attempt.learn(response.getToken(), false);
                 result = response;
                 attempt.succeed();
             });
         }
+
+        private DevicesUpdateRequest.Builder request() {
+            var request = patches.toBuilder().setDeviceBytes(key).setRequestId(requestId);
+            return isInDoubt ? request.setWaitedMs((int) (1 + sentAt - doubtSince)) : request.setFirstAttempt(true);
+        }
     }
 
     /** Reads when the document was created, and deletes only that one. So a late attempt spares its successor. */
-    static final class Delete extends Call<Boolean> {
+    static final class Delete extends DeviceCall<Boolean> {
         private final DevicesDeleteRequest.Builder request;
         private boolean hasFoundDocument;
 
         Delete(String device, DevicesDeleteRequest.Builder conditions) {
-            super(keyOf(device));
-            request = conditions.setDevice(device).setWithToken(true);
+            super(device);
+            request = conditions.setDevice(device);
+            result = false;
         }
 
         @Override
@@ -95,8 +161,19 @@ final class DeviceCalls {
         }
 
         @Override
-        boolean needsIdentity() {
-            return false;
+        Operation encode() {
+            if (hasFoundDocument) return operation().setDeleteDevice(request).build();
+            return operation().setGetDevice(findRequest()).build();
+        }
+
+        @Override
+        boolean accept(Result answer) {
+            if (hasFoundDocument) {
+                noteDeletion(answer.getDeleteDevice());
+                return true;
+            }
+            noteDocument(answer.getGetDevice());
+            return !hasFoundDocument;
         }
 
         @Override
@@ -106,28 +183,35 @@ final class DeviceCalls {
         }
 
         private void find(UnaryAttempt attempt) {
-            var get = DevicesGetRequest.newBuilder().setNamespace(attempt.namespace());
-            get.setDeviceBytes(key).setWithToken(true);
+            var get = findRequest().setNamespace(attempt.namespace()).setWithToken(true);
             attempt.start(DevicesGrpc.getGetMethod(), get.build(), response -> {
                 attempt.learn(response.getToken(), true);
-                if (response.hasDocument()) {
-                    hasFoundDocument = true;
-                    request.setCreatedMs(response.getDocument().getCreatedMs());
-                    attempt.proceed();
-                } else {
-                    result = false;
-                    attempt.succeed();
-                }
+                noteDocument(response);
+                if (hasFoundDocument) attempt.proceed();
+                else attempt.succeed();
             });
         }
 
         private void delete(UnaryAttempt attempt) {
-            request.setNamespace(attempt.namespace());
-            attempt.start(DevicesGrpc.getDeleteMethod(), request.build(), response -> {
+            var unary = request.clone().setNamespace(attempt.namespace()).setWithToken(true);
+            attempt.start(DevicesGrpc.getDeleteMethod(), unary.build(), response -> {
                 attempt.learn(response.getToken(), false);
-                result = response.getDeleted() || isInDoubt; // an attempt without an answer may have deleted it
+                noteDeletion(response);
                 attempt.succeed();
             });
+        }
+
+        private DevicesGetRequest.Builder findRequest() {
+            return readRequest(Options.LINEARIZABLE.get(), View.VIEW_DESIRED);
+        }
+
+        private void noteDocument(DevicesGetResponse response) {
+            hasFoundDocument = response.hasDocument();
+            request.setCreatedMs(response.getDocument().getCreatedMs());
+        }
+
+        private void noteDeletion(DevicesDeleteResponse response) {
+            result = response.getDeleted() || isInDoubt; // an attempt without an answer may have deleted it
         }
     }
 }

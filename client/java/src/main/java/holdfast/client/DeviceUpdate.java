@@ -2,6 +2,7 @@ package holdfast.client;
 
 import static holdfast.client.Options.require;
 
+import holdfast.v1.DevicesOuterClass.DeviceRow;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
 
 /**
@@ -19,12 +20,29 @@ public final class DeviceUpdate {
     final DevicesUpdateRequest request;
 
     private DeviceUpdate(DevicesUpdateRequest.Builder request) {
+        // A node that does not know rows would apply the patch and ignore the row.
+        boolean hasPatch =
+                !request.getReported().isEmpty() || !request.getLabels().isEmpty();
+        require(!request.hasRow() || !hasPatch, "a row cannot be combined with a patch: make two updates");
         this.request = request.build();
     }
 
     /** Patches the desired settings. */
     public static DeviceUpdate desired(String patch) {
         return new DeviceUpdate(DevicesUpdateRequest.newBuilder().setDesired(checked(patch)));
+    }
+
+    /**
+     * Replaces all desired settings with a row of your database, unless the document has a newer version of that row.
+     * Needs feature level 7.
+     *
+     * @param rowVersion rises with each change of the row, including its deletion
+     * @param desired a JSON object, which is empty for a deleted row
+     */
+    public static DeviceUpdate row(long rowVersion, String desired) {
+        require(rowVersion >= 0, "a row version must be at least 0, not %s", rowVersion);
+        var row = DeviceRow.newBuilder().setVersion(rowVersion).setDesired(checked(desired));
+        return new DeviceUpdate(DevicesUpdateRequest.newBuilder().setRow(row));
     }
 
     /** Patches the reported state. */

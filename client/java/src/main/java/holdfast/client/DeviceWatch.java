@@ -20,7 +20,7 @@ public final class DeviceWatch implements Iterable<DeviceWatch.Change>, AutoClos
      *
      * @param patch a JSON merge patch
      * @param isFull the patch is the whole section: drop what you have before you apply it
-     * @param isMissing there is no document, so the section counts as empty
+     * @param isMissing there is no document; keep what you have, unless {@code isFull} is set too
      * @param point where a later watch continues after this change
      */
     public record Change(String patch, boolean isFull, boolean isMissing, String point) {}

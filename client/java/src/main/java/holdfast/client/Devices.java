@@ -6,10 +6,12 @@ import holdfast.client.Options.Read;
 import holdfast.v1.DevicesOuterClass.DeviceDocument;
 import holdfast.v1.DevicesOuterClass.DeviceSection;
 import holdfast.v1.DevicesOuterClass.DevicesDeleteRequest;
+import holdfast.v1.DevicesOuterClass.DevicesGetRequest.View;
 import java.time.Instant;
 import java.util.Locale;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.OptionalLong;
 
 /**
  * The device documents of a namespace that does not evict. JSON is passed as text, so that any library fits.
@@ -47,6 +49,7 @@ public final class Devices {
      * @param delta a JSON object of the desired fields that are not reported with the same value
      * @param version rises with each update that changes a section
      * @param heard its last report, if there was one
+     * @param rowVersion the highest that it has received from {@link DeviceUpdate#row}, if any
      */
     public record Document(
             String device,
@@ -56,7 +59,21 @@ public final class Devices {
             String delta,
             long version,
             Instant created,
-            Optional<Instant> heard) {
+            Optional<Instant> heard,
+            OptionalLong rowVersion) {
+        /** A document without a row version. */
+        public Document(
+                String device,
+                Content desired,
+                Content reported,
+                Content labels,
+                String delta,
+                long version,
+                Instant created,
+                Optional<Instant> heard) {
+            this(device, desired, reported, labels, delta, version, created, heard, OptionalLong.empty());
+        }
+
         private static Document of(DeviceDocument found) {
             return new Document(
                     found.getDevice(),
@@ -66,7 +83,17 @@ public final class Devices {
                     found.getDelta().isEmpty() ? "{}" : found.getDelta(),
                     Integer.toUnsignedLong(found.getVersion()),
                     Instant.ofEpochMilli(found.getCreatedMs()),
-                    Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli));
+                    Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli),
+                    rowVersionOf(found));
+        }
+    }
+
+    /** The desired settings of a device: the fields of their {@link Content}, and the versions of the {@link Document}. */
+    public record Desired(String json, long revision, String point, long version, OptionalLong rowVersion) {
+        private static Desired of(DeviceDocument found) {
+            var content = Content.of(found.getDesired());
+            long version = Integer.toUnsignedLong(found.getVersion());
+            return new Desired(content.json(), content.revision(), content.point(), version, rowVersionOf(found));
         }
     }
 
@@ -76,8 +103,14 @@ public final class Devices {
      * @param version of the document
      * @param revision the highest one of the patched sections
      * @param isCreated whether there was no document
+     * @param isSuperseded whether the document has a newer version of the row, and was therefore left unchanged
      */
-    public record Updated(long version, long revision, boolean isCreated) {}
+    public record Updated(long version, long revision, boolean isCreated, boolean isSuperseded) {
+        /** An update that was not superseded. */
+        public Updated(long version, long revision, boolean isCreated) {
+            this(version, revision, isCreated, false);
+        }
+    }
 
     Devices(Pipeline pipeline) {
         this.pipeline = pipeline;
@@ -90,15 +123,24 @@ public final class Devices {
 
     /** Reads a document at a level. Nodes of release 0.4.0 always read linearizably. */
     public Optional<Document> get(String device, Read read) {
-        var response = pipeline.call(new DeviceCalls.Read(device, read.get()));
-        return response.hasDocument() ? Optional.of(Document.of(response.getDocument())) : Optional.empty();
+        return find(device, read, View.VIEW_VALUES).map(Document::of);
+    }
+
+    /** Reads only the desired settings, linearizably. This costs less than {@link #get}. */
+    public Optional<Desired> getDesired(String device) {
+        return getDesired(device, Options.LINEARIZABLE);
+    }
+
+    /** Reads only the desired settings, at a level. The result is empty if there is no document. */
+    public Optional<Desired> getDesired(String device, Read read) {
+        return find(device, read, View.VIEW_DESIRED).map(Desired::of);
     }
 
     /** Patches a document atomically, and creates it if there is none. A failed condition is CONDITION_FAILED. */
     public Updated update(String device, DeviceUpdate update) {
         var response = pipeline.call(new DeviceCalls.Update(device, update.request));
         long version = Integer.toUnsignedLong(response.getVersion());
-        return new Updated(version, response.getRevision(), response.getCreated());
+        return new Updated(version, response.getRevision(), response.getCreated(), response.getSuperseded());
     }
 
     /** Returns whether the document existed. */
@@ -129,6 +171,15 @@ public final class Devices {
     public DeviceWatch watch(String device, Section section, String since) {
         var name = section.name().toLowerCase(Locale.ROOT);
         return new DeviceWatch(pipeline, DeviceCalls.keyOf(device), name, Objects.requireNonNull(since));
+    }
+
+    private Optional<DeviceDocument> find(String device, Read read, View view) {
+        var response = pipeline.call(new DeviceCalls.Read(device, read.get(), view));
+        return response.hasDocument() ? Optional.of(response.getDocument()) : Optional.empty();
+    }
+
+    private static OptionalLong rowVersionOf(DeviceDocument document) {
+        return document.hasRowVersion() ? OptionalLong.of(document.getRowVersion()) : OptionalLong.empty();
     }
 
     private boolean delete(String device, DevicesDeleteRequest.Builder request) {

@@ -18,15 +18,13 @@ import holdfast.v1.Types;
 import java.util.List;
 
 /**
- * A call that travels in frames: an operation on one key, or a transaction.
+ * An operation on one key, or a transaction.
  *
  * <p>Nodes of release 0.4.0 do not forward frames, so it also has a unary form. From that the node encodes the same
  * bytes as a frame would carry: fields by number, without defaults.
  */
-final class OperationCall extends Call<Result> {
+final class OperationCall extends FramedCall<Result> {
     private static final int KEY_BYTES_MAX = 1024;
-    /** More than a node accepts. A larger operation could make its frame too large, which would end the stream. */
-    private static final int OPERATION_BYTES_MAX = 2 << 20;
 
     private final List<ByteString> keys;
     private final Get freshness;
@@ -99,7 +97,18 @@ final class OperationCall extends Call<Result> {
         operation = null;
     }
 
-    /** The operation for a frame. */
+    @Override
+    boolean isSupportedBy(Connection connection) {
+        return true;
+    }
+
+    @Override
+    boolean accept(Result answer) {
+        result = answer;
+        return true;
+    }
+
+    @Override
     Operation encode() {
         var encoded = operation.toBuilder().setSequence(sequence).setNotAfterMs(notAfterMs);
         if (mustBeLinearizable) encoded.setGet(Options.LINEARIZABLE.get());

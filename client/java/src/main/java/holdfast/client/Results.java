@@ -59,8 +59,9 @@ final class Results {
                 continue;
             }
             if (isProof && !call.isWrite()) provenClaim = Math.max(provenClaim, call.latestClaim);
-            call.result = result;
-            succeeded(call);
+            if (!answers.hasToken()) pipeline.tokens.markUnproven(pipeline.sender.shardPositionsOf(call));
+            if (call.accept(result)) succeeded(call);
+            else proceed(call);
         }
         if (provenClaim > 0) pipeline.tokens.prove(answers.getToken(), provenClaim);
     }

@@ -38,17 +38,21 @@ final class Sender {
         long now = Clock.nowMs();
         var shards = pipeline.shards;
         turn.shard = first.key.isEmpty() ? shards.ofGroup(0) : shards.locate(first.place(shards.units()));
-        boolean fitsFrames = first instanceof OperationCall;
-        var direct = fitsFrames && turn.failedAt == null ? pipeline.router.direct(first, turn.shard, now) : null;
-        if (direct != null) {
+        boolean mayGoDirectly = first instanceof FramedCall && turn.failedAt == null;
+        var direct = mayGoDirectly ? pipeline.router.direct(first, turn.shard, now) : null;
+        if (direct != null && fitsFrames(first, direct)) {
             direct.direct.add(turn);
             return;
         }
         var connection = pipeline.router.any(turn.shard, turn.failedAt, now);
         if (connection == null) awaitingNode.add(turn);
-        else if (fitsFrames && connection.forwards) connection.forwarded.add(turn);
+        else if (fitsFrames(first, connection) && connection.forwards) connection.forwarded.add(turn);
         else if (unaryCalls >= UNARY_CALLS_MAX && !(first instanceof ConnectionCall)) awaitingUnaryCall.add(turn);
         else sendAlone(first, connection, now);
+    }
+
+    private static boolean fitsFrames(Call<?> call, Connection connection) {
+        return call instanceof FramedCall<?> framed && framed.isSupportedBy(connection);
     }
 
     /** Removes the turns that wait for any connection. */
@@ -137,12 +141,12 @@ final class Sender {
             mostFailures = Math.max(mostFailures, turn.failures);
             for (var call : turn.calls) {
                 if (call.isEnded || !begin(call, now)) continue;
-                if (!call.isWrite()) call.sequence = pipeline.session.nextSequence();
+                if (!call.needsIdentity()) call.sequence = pipeline.session.nextSequence();
                 if (call.isSessionRead()) {
                     if (entries == null) entries = new RangeMap();
                     collectToken(call, entries);
                 }
-                var operation = (OperationCall) call;
+                var operation = (FramedCall<?>) call;
                 request.addOperations(operation.encode());
                 window.add(frame, operation, turn.shard);
                 latestDeadline = Math.max(latestDeadline, call.deadline);

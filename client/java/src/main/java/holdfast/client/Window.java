@@ -36,7 +36,7 @@ final class Window {
     }
 
     /** An operation that was sent. Its call may have ended since. */
-    record Sent(OperationCall call, Shard shard, Frame frame) {}
+    record Sent(FramedCall<?> call, Shard shard, Frame frame) {}
 
     private final Map<Long, Sent> bySequence = new HashMap<>();
     /** The oldest first. */
@@ -89,7 +89,7 @@ final class Window {
         return oldest != null && now > oldest.sentAt + oldest.timeoutMs + OVERDUE_MS;
     }
 
-    void add(Frame frame, OperationCall call, Shard shard) {
+    void add(Frame frame, FramedCall<?> call, Shard shard) {
         bySequence.put(call.sequence, new Sent(call, shard, frame));
         frame.bytes += call.size();
         frame.unanswered++;

@@ -13,6 +13,9 @@ import holdfast.v1.CacheOuterClass.ScanRequest;
 import holdfast.v1.CacheOuterClass.ScanResponse;
 import holdfast.v1.CacheOuterClass.StreamRequest;
 import holdfast.v1.CacheOuterClass.StreamResponse;
+import holdfast.v1.DevicesGrpc;
+import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
+import holdfast.v1.DevicesOuterClass.DevicesUpdateResponse;
 import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
@@ -62,15 +65,32 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
 
     private record Write(ByteString bytes, Result result) {}
 
+    private final class UnaryDevices extends DevicesGrpc.DevicesImplBase {
+        @Override
+        public void update(DevicesUpdateRequest request, StreamObserver<DevicesUpdateResponse> responses) {
+            var operation = Operation.newBuilder().setUpdateDevice(request).build();
+            synchronized (FakeNode.this) {
+                arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
+            }
+            responses.onNext(DevicesUpdateResponse.getDefaultInstance());
+            responses.onCompleted();
+        }
+    }
+
     /** Logs a stack trace when a client speaks TLS to this node. The field keeps the logger, and so its level. */
     private static final Logger CONNECTION_LOG =
             Logger.getLogger("io.grpc.netty.shaded.io.grpc.netty.NettyServerTransport.connections");
+
+    /** Every device has a document that was created at this time. */
+    static final long CREATED_MS = 42;
 
     private static final ByteString CUT = ByteString.copyFromUtf8("m");
 
     volatile Function<Arrival, Fate> fate = arrival -> Fate.SERVE;
     /** False: it is of release 0.4.0. */
     volatile boolean forwards = true;
+    /** False: it is of release 0.5.0 or earlier. */
+    volatile boolean takesDevices = true;
 
     volatile String cluster = "fake";
     volatile long incarnation = 1;
@@ -101,6 +121,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), wantedPort);
         server = NettyServerBuilder.forAddress(loopback)
                 .addService(this)
+                .addService(new UnaryDevices())
                 .directExecutor()
                 .build();
         port = server.start().getPort();
@@ -230,7 +251,7 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         streams++;
         var response = StreamResponse.newBuilder();
         var welcome = response.getWelcomeBuilder().setClusterId(cluster).setIncarnation(incarnation);
-        welcome.setNode(1).setForwards(forwards).setFramesInFlightMax(16);
+        welcome.setNode(1).setForwards(forwards).setTakesDevices(takesDevices).setFramesInFlightMax(16);
         var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
         shard.addReplicasBuilder().setNode(1).setAddress(isBalanced ? "" : endpoint());
         welcome.getMapBuilder().addShards(shard.clone().setGroup(1).setEnd(CUT));
@@ -245,13 +266,19 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         boolean isBehind = arrival.frame().getToken().getEntriesList().stream()
                 .anyMatch(entry -> entry.getGroup() == token.getGroup() && entry.getIndex() > revision);
         if (level == Level.LEVEL_SESSION && isBehind) return refusal(operation, Reason.REASON_LAGGING);
-        var result = operation.hasGet()
-                ? stored.getOrDefault(operation.getKey(), Result.getDefaultInstance())
-                : write(operation);
+        var result = resultOf(operation);
         var answers = Answers.newBuilder().setNode(1).setLeader(1).setLevel(level);
         answers.setToken(tokenOf(operation.getKey()));
         answers.addResults(result.toBuilder().setSequence(operation.getSequence()));
         return StreamResponse.newBuilder().addAnswers(answers).build();
+    }
+
+    private Result resultOf(Operation operation) {
+        if (operation.hasGet()) return stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
+        if (!operation.hasGetDevice()) return write(operation);
+        var found = Result.newBuilder();
+        found.getGetDeviceBuilder().getDocumentBuilder().setCreatedMs(CREATED_MS);
+        return found.build();
     }
 
     private Result write(Operation operation) {

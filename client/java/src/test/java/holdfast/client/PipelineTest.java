@@ -9,6 +9,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import holdfast.client.FakeNode.Arrival;
 import holdfast.client.FakeNode.Fate;
+import holdfast.v1.DevicesOuterClass.DevicesGetRequest;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
 import holdfast.v1.Types.Token;
@@ -80,6 +81,55 @@ class PipelineTest {
     private Arrival lastArrival() {
         var arrivals = node.arrivals();
         return arrivals.get(arrivals.size() - 1);
+    }
+
+    @Test
+    void aSessionReadOfADeviceCarriesTheTokenOfItsUpdateInTheFrame() {
+        connect();
+        cache.devices().update("d", DeviceUpdate.desired("{}"));
+        cache.devices().getDesired("d", Options.SESSION);
+        var expected = DevicesGetRequest.newBuilder()
+                .setDevice("d")
+                .setLevel(DevicesGetRequest.Level.LEVEL_SESSION)
+                .setView(DevicesGetRequest.View.VIEW_DESIRED);
+        assertEquals(expected.build(), lastArrival().operation().getGetDevice());
+        assertEquals(1, lastArrival().frame().getToken().getEntries(0).getIndex());
+    }
+
+    @Test
+    void aDeviceUpdateKeepsItsIdWhenItFallsBackAtAnOlderNode() {
+        node.fate = arrival -> {
+            node.takesDevices = false;
+            return Fate.SERVE_AND_BREAK_STREAM;
+        };
+        connect();
+        cache.devices().update("d", DeviceUpdate.desired("{}"));
+        var first = node.arrivals().get(0).operation().getUpdateDevice();
+        var retry = lastArrival().operation().getUpdateDevice();
+        assertEquals(first.getRequestId(), retry.getRequestId());
+        assertEquals(List.of("", "default"), List.of(first.getNamespace(), retry.getNamespace()));
+        assertEquals(List.of(true, false), List.of(first.getFirstAttempt(), retry.getFirstAttempt()));
+        assertTrue(retry.getWaitedMs() > 0);
+    }
+
+    @Test
+    void aDeviceDeleteNamesTheDocumentThatItHasReadAndCountsALostAttempt() {
+        node.fate = arrival -> node.arrivals().size() == 2 ? Fate.SERVE_AND_BREAK_STREAM : Fate.SERVE;
+        connect();
+        assertTrue(cache.devices().delete("d"));
+        assertEquals(
+                FakeNode.CREATED_MS, lastArrival().operation().getDeleteDevice().getCreatedMs());
+    }
+
+    @Test
+    void aRowWithAPatchAndAnOversizedDeviceCallAreNotSent() {
+        connect();
+        assertThrows(
+                IllegalArgumentException.class, () -> DeviceUpdate.row(1, "{}").andLabels("{}"));
+        var failure =
+                assertThrows(HoldfastException.class, () -> cache.devices().get("d".repeat(5 << 20)));
+        assertEquals(Reason.REASON_INVALID, failure.reason());
+        assertEquals(List.of(), node.arrivals());
     }
 
     @Test

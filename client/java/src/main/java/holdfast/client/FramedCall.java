@@ -1,0 +1,24 @@
+package holdfast.client;
+
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheOuterClass.Operation;
+import holdfast.v1.CacheOuterClass.Result;
+
+/** A call that travels in frames, unless its node is too old for that. */
+abstract class FramedCall<T> extends Call<T> {
+    /** More than a node accepts. A larger operation could make its frame too large, which would end the stream. */
+    static final int OPERATION_BYTES_MAX = 2 << 20;
+
+    FramedCall(ByteString key) {
+        super(key);
+    }
+
+    /** Whether the node's stream supports this kind of operation. */
+    abstract boolean isSupportedBy(Connection connection);
+
+    /** The operation for a frame. */
+    abstract Operation encode();
+
+    /** Takes the result of a successful attempt. Returns false if the call has a further step. */
+    abstract boolean accept(Result answer);
+}
