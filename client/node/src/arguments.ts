@@ -13,7 +13,7 @@ export type Checked<Known extends Checks> = { [Name in keyof Known]?: ReturnType
 const KEY_BYTES_MAX = 1024;
 const VALUE_BYTES_MAX = 2 ** 20;
 /** `ifRevision: item?.revision` must not become a write without a condition. */
-const NEVER_UNDEFINED = new Set(["ifRevision", "ifVersion"]);
+const NEVER_UNDEFINED = new Set(["ifRevision", "ifVersion", "rowVersion"]);
 
 export function invalid(field: string, problem: string): never {
   throw toError({ reason: "INVALID", outcome: "REFUSED", message: `${field} ${problem}`, field });

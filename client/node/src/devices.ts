@@ -1,15 +1,22 @@
 // The settings of devices.
 import * as check from "./arguments";
 import type { Cluster } from "./cluster";
+import type { DeviceDocument__Output } from "./generated/holdfast/v1/DeviceDocument";
 import type { DeviceSection__Output } from "./generated/holdfast/v1/DeviceSection";
 import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
-import { DeleteDevice, GetDevice, optionalToken, UpdateDevice } from "./operations/devices";
+import { DeleteDevice, GetDevice, optionalToken, type Patches, UpdateDevice } from "./operations/devices";
 import type * as t from "./types";
 import { type Subject, Watch } from "./watching";
 import { decode, encode } from "./wire/messages";
 
 const DELETE_OPTIONS = { ...check.CALL, ifRevision: check.revision, ifVersion: check.version };
-const UPDATE_OPTIONS = { ...DELETE_OPTIONS, reported: check.jsonObject, labels: check.jsonObject, replace: check.flag };
+const UPDATE_OPTIONS = {
+  ...DELETE_OPTIONS,
+  reported: check.jsonObject,
+  labels: check.jsonObject,
+  replace: check.flag,
+  rowVersion: check.revision,
+};
 const WATCH_OPTIONS = { ...check.CALL, section: check.oneOf("desired", "reported", "labels"), since: check.anyText };
 
 function parse(json: string | undefined): t.JsonObject {
@@ -18,6 +25,22 @@ function parse(json: string | undefined): t.JsonObject {
 
 function toSection(section: DeviceSection__Output | null): t.DeviceSection {
   return { values: parse(section?.json), revision: BigInt(section?.revision ?? 0), point: section?.point ?? "" };
+}
+
+function versionsOf({ version, rowVersion }: DeviceDocument__Output) {
+  return rowVersion === undefined ? { version } : { version, rowVersion: BigInt(rowVersion) };
+}
+
+function patchesOf(desired: string | undefined, options: check.Checked<typeof UPDATE_OPTIONS>): Patches {
+  const { reported, labels, replace, rowVersion } = options;
+  if (rowVersion === undefined) {
+    if (!desired && !reported && !labels) check.invalid("desired", "is required, unless reported or labels is given");
+    return { desired, reported, labels, replace };
+  }
+  if (!desired) check.invalid("desired", "is required with rowVersion: pass {} for a deleted row");
+  // A node that does not know rows would apply the patch and ignore the row.
+  if (reported || labels) check.invalid("rowVersion", "cannot be combined with reported or labels: make two updates");
+  return { row: { version: rowVersion.toString(), desired } };
 }
 
 /** The documents of the devices in the client's namespace, which must not evict. Get it as `client.devices`. */
@@ -31,17 +54,25 @@ export class Devices {
   /** Reads a document, linearizably unless another level is given. Undefined: there is none. */
   async get(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceDocument | undefined> {
     const read = check.last(options, check.READ);
-    const operation = new GetDevice(check.text(device, "device"), read.level, read.boundMs);
+    const operation = new GetDevice(check.text(device, "device"), "VALUES", read.level, read.boundMs);
     const found = await this.#cluster.submit(operation, read);
     if (!found) return undefined;
     return {
       device,
-      version: found.version,
+      ...versionsOf(found),
       desired: toSection(found.desired),
       reported: toSection(found.reported),
       labels: toSection(found.labels),
       delta: parse(found.delta),
     };
+  }
+
+  /** Reads only the desired settings, which costs less than `get`. Undefined: there is no document. */
+  async getDesired(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceDesired | undefined> {
+    const read = check.last(options, check.READ);
+    const operation = new GetDevice(check.text(device, "device"), "DESIRED", read.level, read.boundMs);
+    const found = await this.#cluster.submit(operation, read);
+    return found ? { ...toSection(found.desired), ...versionsOf(found) } : undefined;
   }
 
   /**
@@ -54,13 +85,11 @@ export class Devices {
     ...options: [t.DeviceUpdateOptions?]
   ): Promise<t.DeviceUpdate> {
     const call = check.last(options, UPDATE_OPTIONS);
-    const { reported, labels, replace } = call;
-    const patch = desired === undefined ? undefined : check.jsonObject(desired, "desired");
-    if (!patch && !reported && !labels) check.invalid("desired", "is required, unless reported or labels is given");
-    const patches = { desired: patch, reported, labels, replace };
+    const patches = patchesOf(desired === undefined ? undefined : check.jsonObject(desired, "desired"), call);
     const operation = new UpdateDevice(check.text(device, "device"), patches, call);
-    const { version, revision, created } = await this.#cluster.submit(operation, call);
-    return { version, revision: BigInt(revision), created };
+    const { version, revision, created, superseded } = await this.#cluster.submit(operation, call);
+    const updated = { version, revision: BigInt(revision), created };
+    return patches.row ? { ...updated, superseded } : updated;
   }
 
   /** Returns whether the document existed. `ifRevision` is that of `desired`. */

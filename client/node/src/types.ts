@@ -65,7 +65,11 @@ export type DeviceDocument = {
   reported: DeviceSection;
   labels: DeviceSection;
   delta: JsonObject;
+  /** The highest `rowVersion` of its updates. Absent if none had one. */
+  rowVersion?: bigint;
 };
+/** The section `desired`, with the versions of its document. */
+export type DeviceDesired = DeviceSection & Pick<DeviceDocument, "version" | "rowVersion">;
 /** `ifVersion` is that of the document, and `ifRevision` the highest of the sections concerned. 0: there is none. */
 export type DeviceDeleteOptions = CallOptions & { ifVersion?: number; ifRevision?: Integer };
 /** `replace` also deletes the fields that the patches do not have, in the sections that have a patch. */
@@ -73,9 +77,20 @@ export type DeviceUpdateOptions = DeviceDeleteOptions & {
   reported?: JsonPatch;
   labels?: Readonly<Record<string, string | null>>;
   replace?: boolean;
+  /**
+   * The version of the database row that `desired` comes from. The update then replaces all desired settings, unless
+   * the document has a newer version. It cannot have `reported` or `labels`. Needs feature level 7.
+   */
+  rowVersion?: Integer;
 };
 /** The document's version and the highest revision of the patched sections, afterwards. */
-export type DeviceUpdate = { version: number; revision: bigint; created: boolean };
+export type DeviceUpdate = {
+  version: number;
+  revision: bigint;
+  created: boolean;
+  /** Only after an update with `rowVersion`: whether the document has a newer one, and was left unchanged. */
+  superseded?: boolean;
+};
 /** The section is "desired" by default. The timeout limits only the wait for the first response. */
 export type DeviceWatchOptions = CallOptions & { section?: "desired" | "reported" | "labels"; since?: string };
 /** FULL: `patch` is the whole section, so drop what you have. PATCH: merge it. Store `point` with the settings. */

@@ -1,8 +1,73 @@
 const assert = require("node:assert/strict");
 const { test } = require("node:test");
-const { grpc, start } = require("./fake-node");
+const { grpc, seen, start } = require("./fake-node");
 
 const LOST = { code: grpc.status.UNAVAILABLE };
+
+/** Without this, the node takes only unary calls on devices. */
+async function startWithDeviceFrames(context) {
+  const started = await start(context);
+  started.node.welcome.takesDevices = true;
+  return started;
+}
+
+test("a SESSION read follows the update of its device, and has its token in the frame", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  const updated = client.devices.update("d", { n: 1 }, { rowVersion: 0 });
+  const desired = client.devices.getDesired("d", { level: "SESSION" });
+  const write = await node.frames.take();
+  const { row, desired: patch } = write.operations[0].updateDevice;
+  assert.deepEqual([write.keys, row.version, row.desired, patch], [[""], 0, '{"n":1}', ""]);
+  write.answer([{ updateDevice: { superseded: true } }], { token: seen(5) });
+  assert.equal((await updated).superseded, true);
+  const read = await node.frames.take();
+  const { level, view, namespace, withToken } = read.operations[0].getDevice;
+  assert.deepEqual([level, view, namespace, withToken], ["LEVEL_SESSION", "VIEW_DESIRED", "", false]);
+  assert.equal(read.token.entries[0].index, 5);
+  read.answer([{ getDevice: { document: { desired: { json: '{"n":2}', revision: 4 }, version: 1, rowVersion: 3 } } }]);
+  assert.deepEqual(await desired, { values: { n: 2 }, revision: 4n, point: "", version: 1, rowVersion: 3n });
+});
+
+test("an update keeps its id when it falls back at an older node", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  const updated = client.devices.update("d", { n: 1 });
+  const first = await node.frames.take();
+  first.lose();
+  const second = await node.frames.take();
+  node.welcome.takesDevices = false;
+  second.lose();
+  const { request, respond } = await node.calls.take();
+  const { requestId, firstAttempt } = first.operations[0].updateDevice;
+  assert.ok(firstAttempt);
+  for (const retry of [second.operations[0].updateDevice, request]) {
+    assert.deepEqual([retry.requestId, retry.firstAttempt, retry.waitedMs > 0], [requestId, false, true]);
+  }
+  respond(null, { version: 1 });
+  assert.deepEqual(await updated, { version: 1, revision: 0n, created: false });
+});
+
+test("a delete in frames names the document that it has read, and counts a lost attempt", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  const deleted = client.devices.delete("d");
+  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
+  (await node.frames.take()).lose();
+  const retry = await node.frames.take();
+  assert.equal(retry.operations[0].deleteDevice.createdMs, 42);
+  retry.answer([{ deleteDevice: {} }]);
+  assert.equal(await deleted, true);
+});
+
+test("an update is refused if its row could be ignored, or its size could end the stream", async (context) => {
+  const { client } = await startWithDeviceFrames(context);
+  for (const [desired, options] of [
+    [{}, { rowVersion: undefined }],
+    [{}, { rowVersion: 1, labels: {} }],
+    [undefined, { rowVersion: 1 }],
+    [{ text: "é".repeat(2 ** 20) }, {}],
+  ]) {
+    await assert.rejects(client.devices.update("d", desired, options), { reason: "INVALID" });
+  }
+});
 
 test("a retried update keeps its id, says that it is one, and stays before the next", async (context) => {
   const { client, node } = await start(context);

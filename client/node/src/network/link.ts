@@ -33,6 +33,7 @@ export class Link {
   /** The id of the node, and what it can do. They are known from the welcome on. */
   node = 0;
   forwards = false;
+  takesDevices = false;
   framesMax = 1;
   /** Other nodes are preferred until then. */
   avoidedUntil = 0;
@@ -207,6 +208,7 @@ export class Link {
     this.state = "ready";
     this.node = welcome.node;
     this.forwards = welcome.forwards;
+    this.takesDevices = welcome.takesDevices;
     this.framesMax = Math.max(1, welcome.framesInFlightMax - 1); // with a full window the node would read no ping
     this.liveness.connected(performance.now() - this.openedAt);
     this.listener.onWelcome(this, welcome);

@@ -1,14 +1,21 @@
-// The unary calls on a device's document. Its key is the device's name, so they share that key's order and token.
+// The calls on a device's document. Its key is the device's name, so they share that key's order and token.
 import { randomUUID } from "node:crypto";
 import * as check from "../arguments";
 import type { DeviceDocument__Output } from "../generated/holdfast/v1/DeviceDocument";
 import type { DevicesDeleteResponse__Output } from "../generated/holdfast/v1/DevicesDeleteResponse";
 import type { DevicesGetResponse__Output } from "../generated/holdfast/v1/DevicesGetResponse";
 import type { DevicesUpdateResponse__Output } from "../generated/holdfast/v1/DevicesUpdateResponse";
-import type { Attempt, Level, Operation, Reply } from "../pipeline/call";
+import type { Attempt, Framed, Level, Operation, Reply } from "../pipeline/call";
+import type { Result } from "../wire/frames";
 import { decode, decodeToken, encode, type Token } from "../wire/messages";
-import type { Binary } from "../wire/protobuf";
+import { type Binary, Writer } from "../wire/protobuf";
 import { LEVEL_NUMBERS, orderedKeysOfRead } from "./keys";
+
+/** The numbers of the fields in the message Operation. */
+const KINDS = { get: 25, update: 26, delete: 27 };
+const VIEW_NUMBERS = { DESIRED: 1, VALUES: 2 };
+/** More than a node accepts. A larger update could make its frame too large, which would end the stream. */
+const UPDATE_BYTES_MAX = 2 ** 21;
 
 export interface Conditions {
   readonly ifRevision?: bigint;
@@ -21,6 +28,7 @@ export interface Patches {
   readonly reported?: string;
   readonly labels?: string;
   readonly replace?: boolean;
+  readonly row?: { readonly version: string; readonly desired: string };
 }
 
 /** Nodes up to release 0.4.0 send none. */
@@ -32,28 +40,59 @@ function encodable({ ifRevision, ifVersion }: Conditions) {
   return { ifRevision: ifRevision?.toString(), ifVersion: ifVersion === undefined ? undefined : Number(ifVersion) };
 }
 
-abstract class DeviceOperation {
+/** A frame and a unary call carry the same messages, except for the namespace and the tokens. */
+abstract class DeviceOperation<Value> implements Framed {
+  abstract readonly kind: number;
   readonly key: Binary;
-  readonly framed = undefined;
+  readonly framed: Framed = this;
+  readonly framedKey = "";
+  readonly runKind = undefined;
+  readonly isForDevice = true;
   readonly hasRequestId = false;
+  sizeBytes: number;
 
   constructor(protected readonly device: string) {
     this.key = check.key(device, "device");
+    this.sizeBytes = this.key.length;
   }
 
-  get sizeBytes(): number {
-    return this.key.length;
+  /** unary: absent in a frame. */
+  abstract body(level: Level, waitedMs: number, unary?: Attempt): Buffer;
+
+  abstract parse(response: Buffer, isInDoubt: boolean): Reply<Value>;
+
+  valueFrom({ device }: Result, isInDoubt: boolean): Value | undefined {
+    if (!device) throw new TypeError("it is not that of a call on a device");
+    return this.parse(device, isInDoubt).value;
+  }
+
+  request(attempt: Attempt): Buffer {
+    return this.body(attempt.level, attempt.waitedMs, attempt);
+  }
+
+  reply(response: Buffer, { level, waitedMs }: Attempt): Reply<Value> {
+    const isLinearizable = this.kind === KINDS.get && level === "LINEARIZABLE";
+    return { ...this.parse(response, waitedMs > 0), isLinearizable };
+  }
+
+  protected target(unary: Attempt | undefined) {
+    return unary ? { device: this.device, namespace: unary.namespace, withToken: true } : { device: this.device };
   }
 }
 
-export class GetDevice extends DeviceOperation implements Operation<DeviceDocument__Output | null> {
+type Found = DeviceDocument__Output | null;
+type Updated = DevicesUpdateResponse__Output;
+
+export class GetDevice extends DeviceOperation<Found> implements Operation<Found> {
   readonly isRead = true;
   readonly isWrite = false;
+  readonly kind = KINDS.get;
   readonly path = "/holdfast.v1.Devices/Get";
   readonly orderedKeys: Binary[];
 
   constructor(
     device: string,
+    private readonly view: keyof typeof VIEW_NUMBERS,
     readonly level: Level = "LINEARIZABLE",
     private readonly boundMs?: number,
   ) {
@@ -61,22 +100,24 @@ export class GetDevice extends DeviceOperation implements Operation<DeviceDocume
     this.orderedKeys = orderedKeysOfRead(this.key, level);
   }
 
-  request({ namespace, level, token }: Attempt): Buffer {
-    const read = { level: LEVEL_NUMBERS[level], boundMs: this.boundMs, token, withToken: true };
-    return encode("DevicesGetRequest", { namespace, device: this.device, ...read });
+  body(level: Level, _waitedMs: number, unary?: Attempt): Buffer {
+    const writer = new Writer().binary(2, this.key).uint(3, LEVEL_NUMBERS[level]).uint(4, this.boundMs);
+    if (unary) writer.bytes(1, unary.namespace).message(5, unary.token).bool(6, true);
+    return writer.uint(7, VIEW_NUMBERS[this.view]).finish();
   }
 
-  reply(response: Buffer, { level }: Attempt): Reply<DeviceDocument__Output | null> {
+  parse(response: Buffer): Reply<Found> {
     const { document, token } = decode<DevicesGetResponse__Output>("DevicesGetResponse", response);
-    return { value: document, token: optionalToken(token), isLinearizable: level === "LINEARIZABLE" };
+    return { value: document, token: optionalToken(token) };
   }
 }
 
 /** The document remembers the id of an update, so its retries count once. */
-export class UpdateDevice extends DeviceOperation implements Operation<DevicesUpdateResponse__Output> {
+export class UpdateDevice extends DeviceOperation<Updated> implements Operation<Updated> {
   readonly isRead = false;
   readonly isWrite = true;
   readonly level = "LINEARIZABLE";
+  readonly kind = KINDS.update;
   readonly path = "/holdfast.v1.Devices/Update";
   readonly orderedKeys = [this.key];
   private readonly requestId = randomUUID();
@@ -87,31 +128,31 @@ export class UpdateDevice extends DeviceOperation implements Operation<DevicesUp
     private readonly conditions: Conditions,
   ) {
     super(device);
+    const { row, desired = row?.desired, reported, labels } = patches;
+    for (const [name, json = ""] of Object.entries({ desired, reported, labels })) {
+      this.sizeBytes += Buffer.byteLength(json);
+      if (this.sizeBytes > UPDATE_BYTES_MAX) check.invalid(name, "is too large: a section may have only 64 KiB");
+    }
   }
 
-  override get sizeBytes(): number {
-    const { desired = "", reported = "", labels = "" } = this.patches;
-    return this.key.length + desired.length + reported.length + labels.length;
-  }
-
-  request({ namespace, waitedMs }: Attempt): Buffer {
+  body(_level: Level, waitedMs: number, unary?: Attempt): Buffer {
     const retry = { requestId: this.requestId, waitedMs, firstAttempt: waitedMs === 0 };
     const change = { ...this.patches, ...encodable(this.conditions) };
-    return encode("DevicesUpdateRequest", { namespace, device: this.device, ...change, ...retry, withToken: true });
+    return encode("DevicesUpdateRequest", { ...this.target(unary), ...change, ...retry });
   }
 
-  reply(response: Buffer): Reply<DevicesUpdateResponse__Output> {
-    const updated = decode<DevicesUpdateResponse__Output>("DevicesUpdateResponse", response);
+  parse(response: Buffer): Reply<Updated> {
+    const updated = decode<Updated>("DevicesUpdateResponse", response);
     return { value: updated, token: optionalToken(updated.token) };
   }
 }
 
 /** Reads the document, and then deletes only that one: an attempt that arrives late must spare its successor. */
-export class DeleteDevice extends DeviceOperation implements Operation<boolean> {
+export class DeleteDevice extends DeviceOperation<boolean> implements Operation<boolean> {
   readonly isRead = false;
   readonly level = "LINEARIZABLE";
   readonly orderedKeys = [this.key];
-  private readonly read = new GetDevice(this.device);
+  private readonly read = new GetDevice(this.device, "DESIRED");
   /** Undefined until the document has been read. */
   private createdMs: string | undefined;
 
@@ -126,24 +167,28 @@ export class DeleteDevice extends DeviceOperation implements Operation<boolean> 
     return this.createdMs !== undefined;
   }
 
+  get kind(): number {
+    return this.isWrite ? KINDS.delete : this.read.kind;
+  }
+
   get path(): string {
     return this.isWrite ? "/holdfast.v1.Devices/Delete" : this.read.path;
   }
 
-  request(attempt: Attempt): Buffer {
-    if (!this.isWrite) return this.read.request(attempt);
-    const target = { namespace: attempt.namespace, device: this.device, createdMs: this.createdMs };
-    return encode("DevicesDeleteRequest", { ...target, ...encodable(this.conditions), withToken: true });
+  body(level: Level, waitedMs: number, unary?: Attempt): Buffer {
+    if (!this.isWrite) return this.read.body(level, waitedMs, unary);
+    const conditions = { ...encodable(this.conditions), createdMs: this.createdMs };
+    return encode("DevicesDeleteRequest", { ...this.target(unary), ...conditions });
   }
 
-  reply(response: Buffer, attempt: Attempt): Reply<boolean> {
+  parse(response: Buffer, isInDoubt: boolean): Reply<boolean> {
     if (!this.isWrite) {
-      const found = this.read.reply(response, attempt);
+      const found = this.read.parse(response);
       this.createdMs = found.value?.createdMs;
       return { ...found, value: found.value ? undefined : false };
     }
     const { deleted, token } = decode<DevicesDeleteResponse__Output>("DevicesDeleteResponse", response);
     // If the document is gone after a lost attempt, that attempt is taken to have deleted it.
-    return { value: deleted || attempt.waitedMs > 0, token: optionalToken(token) };
+    return { value: deleted || isInDoubt, token: optionalToken(token) };
   }
 }

@@ -1,6 +1,7 @@
 // What the pipeline carries: operations, the calls that wait for them, and runs of calls that travel together.
 import type { Failure } from "../errors";
 import type { Exchange } from "../network/exchange";
+import type { Result } from "../wire/frames";
 import type { Token } from "../wire/messages";
 import type { Binary } from "../wire/protobuf";
 import { Attempts } from "./attempts";
@@ -52,7 +53,7 @@ export interface Operation<Value = unknown> {
   readonly orderedKeys: readonly Binary[];
   /** About what it adds to a frame, or has as a request. */
   readonly sizeBytes: number;
-  /** Undefined: it travels only as a unary call. Otherwise its value is a Result. */
+  /** Undefined: it travels only as a unary call. */
   readonly framed: Framed | undefined;
   /** Of a page: what it shares with the other pages. */
   readonly pages?: Pages;
@@ -68,19 +69,24 @@ export type RunKind = "put" | "increment";
 export interface Framed {
   /** The number of its field in the message Operation. */
   readonly kind: number;
-  /** Empty for a transaction, which has its own keys. */
+  /** Empty for a transaction or a call on a device, whose body has the keys. */
   readonly framedKey: Binary;
   /**
    * Consecutive writes of a key with the same value here may share a frame. Undefined: it may fail by the state of its
    * key. A shard records no failure, so after a lost answer its retry could succeed behind later writes.
    */
   readonly runKind: RunKind | undefined;
-  body(level: Level): Buffer;
+  /** Whether it needs a node with `takesDevices`. */
+  readonly isForDevice?: boolean;
+  /** The arguments are those of an Attempt. */
+  body(level: Level, waitedMs: number): Buffer;
+  /** Makes the call's value, which by default is the Result. Without a value, the operation has a further request. */
+  valueFrom?(result: Result, isInDoubt: boolean): unknown;
 }
 
 export class Call extends Attempts {
   level: Level;
-  /** Of a write: the same in all attempts, and 0 before the first. Of a read: that of its latest attempt. */
+  /** With a request id: the same in all attempts, and 0 before the first. Otherwise that of its latest attempt. */
   sequence = 0;
   notAfterMs = 0;
   firstSentAt = 0;

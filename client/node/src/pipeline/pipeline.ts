@@ -22,7 +22,7 @@ import { KeyOrder } from "./key-order";
 import { OpenCalls } from "./open-calls";
 import { Outbox } from "./outbox";
 import { attemptMs, beginAttempt, chooseLevel, frameOf, unaryAttemptOf } from "./requests";
-import type { Router } from "./router";
+import { fitsFrames, type Router } from "./router";
 
 const UNARY_CALLS_MAX = 256;
 const REROUTE_EVERY_MS = 50;
@@ -185,7 +185,7 @@ export class Pipeline {
     chooseLevel(first, this.session);
     const link = this.router.route(run, now);
     if (!link) this.unrouted.push(run);
-    else if (run.isDirect || (first.operation.framed && link.forwards)) this.outboxes.get(link)?.add(run);
+    else if (run.isDirect || (fitsFrames(first.operation, link) && link.forwards)) this.outboxes.get(link)?.add(run);
     else this.unaryRuns.push(run);
   }
 
@@ -270,7 +270,8 @@ export class Pipeline {
         if (token && answers.isLinearizable && call.operation.isRead) {
           this.session.tokens.dropClaims(token, call.claimCountAtSend);
         }
-        this.succeed(call, result);
+        if (!token && result.device) this.session.see(call.operation.key, undefined);
+        this.onResult(call, link, result);
       }
     }
     // Last, because a draining link ends with its last frame.
@@ -278,12 +279,25 @@ export class Pipeline {
     this.flushSoon();
   }
 
+  private onResult(call: Call, link: Link, result: Result): void {
+    const { framed } = call.operation;
+    let value: unknown;
+    try {
+      value = framed?.valueFrom ? framed.valueFrom(result, call.isInDoubt) : result;
+    } catch (error) {
+      this.onFailure(call, link, unreadable(error));
+      return;
+    }
+    if (value === undefined) this.endAttempt(call);
+    else this.succeed(call, value);
+  }
+
   private onResponse(call: Call, link: Link, response: Buffer, attempt: Attempt): void {
     let reply: Reply<unknown>;
     try {
       reply = call.operation.reply(response, attempt);
     } catch (error) {
-      this.onFailure(call, link, noAnswer("INTERNAL", `the response cannot be read: ${(error as Error).message}`));
+      this.onFailure(call, link, unreadable(error));
       return;
     }
     this.session.see(call.operation.key, reply.token);
@@ -471,6 +485,10 @@ export class Pipeline {
     if (call.isSent) this.endAttempt(call);
     this.flushSoon();
   }
+}
+
+function unreadable(error: unknown): Failure {
+  return noAnswer("INTERNAL", `the response cannot be read: ${(error as Error).message}`);
 }
 
 function hasWrongTime({ reason, field }: Failure): boolean {

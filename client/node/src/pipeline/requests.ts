@@ -36,7 +36,8 @@ export function frameOf(calls: Call[], isDirect: boolean, session: Session, now:
   for (const call of calls) {
     const framed = call.operation.framed as Framed;
     const { sequence, notAfterMs } = call;
-    operations.push({ sequence, key: framed.framedKey, notAfterMs, kind: framed.kind, body: framed.body(call.level) });
+    const body = framed.body(call.level, waitedMs(call, now));
+    operations.push({ sequence, key: framed.framedKey, notAfterMs, kind: framed.kind, body });
     answerBy = Math.max(answerBy, call.answerBy);
   }
   return encodeFrame({
@@ -56,13 +57,17 @@ export function unaryAttemptOf(call: Call, session: Session, now: number): Attem
     level: call.level,
     token,
     requestId: call.operation.hasRequestId ? requestIdOf(call, session) : undefined,
-    waitedMs: call.isInDoubt ? Math.max(1, Math.ceil(now - call.firstSentAt)) : 0,
+    waitedMs: waitedMs(call, now),
   };
 }
 
 export function attemptMs(leftMs: number, isDirect: boolean): number {
   const allowedMs = isDirect ? leftMs : Math.min(leftMs, Math.max(FORWARDED_MS_MIN, leftMs / 3));
   return Math.max(1, Math.floor(allowedMs));
+}
+
+function waitedMs(call: Call, now: number): number {
+  return call.isInDoubt ? Math.max(1, Math.ceil(now - call.firstSentAt)) : 0;
 }
 
 function requestIdOf({ sequence, notAfterMs }: Call, session: Session): Buffer {

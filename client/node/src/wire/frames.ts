@@ -12,7 +12,7 @@ export const PING = new Writer().bool(7, true).finish();
 export interface FramedOperation {
   readonly sequence: number;
   readonly key: Binary;
-  /** 0 for a read. */
+  /** 0 for a read, and for a call on a device. */
   readonly notAfterMs: number;
   /** The number of its field in the oneof `kind`, and that field's message. */
   readonly kind: number;
@@ -38,6 +38,8 @@ export class Result {
   ttlMs = 0;
   deleted = 0;
   txn: { succeeded: boolean; results: Result[] } | undefined = undefined;
+  /** The encoded response to a get, update or delete of a device. */
+  device: Buffer | undefined = undefined;
 }
 
 /** Results from one state of one replica. */
@@ -67,8 +69,8 @@ export function encodeFrame(frame: Frame): Buffer {
   for (const { key, body } of frame.operations) capacity += OPERATION_OVERHEAD_BYTES + key.length + body.length;
   const writer = new Writer(capacity).bytes(2, frame.namespace);
   for (const { sequence, key, notAfterMs, kind, body } of frame.operations) {
-    const keySize = key ? bytesFieldSize(key.length) : 0;
-    const size = uintFieldSize(sequence) + keySize + uintFieldSize(notAfterMs) + bytesFieldSize(body.length);
+    const keySize = key ? bytesFieldSize(2, key.length) : 0;
+    const size = uintFieldSize(sequence) + keySize + uintFieldSize(notAfterMs) + bytesFieldSize(kind, body.length);
     writer.begin(3, size).uint(1, sequence).binary(2, key).uint(3, notAfterMs).message(kind, body);
   }
   writer.message(4, frame.token).uint(5, frame.answeredBelow).uint(6, frame.timeoutMs).bool(14, frame.forward);
@@ -123,6 +125,7 @@ function readResult(reader: Reader): Result {
     else if (reader.field === 6) result.ttlMs = reader.uint();
     else if (reader.field === 7) result.deleted = reader.uint();
     else if (reader.field === 10) result.txn = readTxnResult(reader.message());
+    else if (reader.field >= 15 && reader.field <= 17) result.device = reader.bytes();
     else if (reader.field === 2) result.failure = decodeFailure(reader.bytes());
     else reader.skip();
   }

@@ -30,9 +30,9 @@ export function uintFieldSize(value: number): number {
   return value ? 1 + varintSize(value) : 0;
 }
 
-/** The size of a length-delimited field with a number below 16. */
-export function bytesFieldSize(length: number): number {
-  return 1 + varintSize(length) + length;
+/** The size of a length-delimited field. */
+export function bytesFieldSize(field: number, length: number): number {
+  return varintSize(field << 3) + varintSize(length) + length;
 }
 
 /** Writes one message. Unless a method says otherwise, it leaves out a field that has its default value. */
