@@ -1,7 +1,6 @@
 // The settings of devices.
 import * as check from "./arguments";
 import type { Cluster } from "./cluster";
-import type { DeviceDocument__Output } from "./generated/holdfast/v1/DeviceDocument";
 import type { DeviceSection__Output } from "./generated/holdfast/v1/DeviceSection";
 import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
 import { DeleteDevice, GetDevice, optionalToken, type Patches, UpdateDevice } from "./operations/devices";
@@ -25,10 +24,6 @@ function parse(json: string | undefined): t.JsonObject {
 
 function toSection(section: DeviceSection__Output | null): t.DeviceSection {
   return { values: parse(section?.json), revision: BigInt(section?.revision ?? 0), point: section?.point ?? "" };
-}
-
-function versionsOf({ version, rowVersion }: DeviceDocument__Output) {
-  return rowVersion === undefined ? { version } : { version, rowVersion: BigInt(rowVersion) };
 }
 
 function patchesOf(desired: string | undefined, options: check.Checked<typeof UPDATE_OPTIONS>): Patches {
@@ -59,20 +54,21 @@ export class Devices {
     if (!found) return undefined;
     return {
       device,
-      ...versionsOf(found),
+      version: found.version,
       desired: toSection(found.desired),
       reported: toSection(found.reported),
       labels: toSection(found.labels),
       delta: parse(found.delta),
+      ...(found.rowVersion !== undefined && { rowVersion: BigInt(found.rowVersion) }),
     };
   }
 
   /** Reads only the desired settings, which costs less than `get`. Undefined: there is no document. */
-  async getDesired(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceDesired | undefined> {
+  async getDesired(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceSection | undefined> {
     const read = check.last(options, check.READ);
     const operation = new GetDevice(check.text(device, "device"), "DESIRED", read.level, read.boundMs);
     const found = await this.#cluster.submit(operation, read);
-    return found ? { ...toSection(found.desired), ...versionsOf(found) } : undefined;
+    return found ? toSection(found.desired) : undefined;
   }
 
   /**

@@ -68,8 +68,6 @@ export type DeviceDocument = {
   /** The highest `rowVersion` of its updates. Absent if none had one. */
   rowVersion?: bigint;
 };
-/** The section `desired`, with the versions of its document. */
-export type DeviceDesired = DeviceSection & Pick<DeviceDocument, "version" | "rowVersion">;
 /** `ifVersion` is that of the document, and `ifRevision` the highest of the sections concerned. 0: there is none. */
 export type DeviceDeleteOptions = CallOptions & { ifVersion?: number; ifRevision?: Integer };
 /** `replace` also deletes the fields that the patches do not have, in the sections that have a patch. */

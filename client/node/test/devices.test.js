@@ -24,8 +24,8 @@ test("a SESSION read follows the update of its device, and has its token in the 
   const { level, view, namespace, withToken } = read.operations[0].getDevice;
   assert.deepEqual([level, view, namespace, withToken], ["LEVEL_SESSION", "VIEW_DESIRED", "", false]);
   assert.equal(read.token.entries[0].index, 5);
-  read.answer([{ getDevice: { document: { desired: { json: '{"n":2}', revision: 4 }, version: 1, rowVersion: 3 } } }]);
-  assert.deepEqual(await desired, { values: { n: 2 }, revision: 4n, point: "", version: 1, rowVersion: 3n });
+  read.answer([{ getDevice: { document: { desired: { json: '{"n":2}', revision: 4 } } } }]);
+  assert.deepEqual(await desired, { values: { n: 2 }, revision: 4n, point: "" });
 });
 
 test("an update keeps its id when it falls back at an older node", async (context) => {

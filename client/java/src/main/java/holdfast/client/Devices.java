@@ -84,16 +84,7 @@ public final class Devices {
                     Integer.toUnsignedLong(found.getVersion()),
                     Instant.ofEpochMilli(found.getCreatedMs()),
                     Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli),
-                    rowVersionOf(found));
-        }
-    }
-
-    /** The desired settings of a device: the fields of their {@link Content}, and the versions of the {@link Document}. */
-    public record Desired(String json, long revision, String point, long version, OptionalLong rowVersion) {
-        private static Desired of(DeviceDocument found) {
-            var content = Content.of(found.getDesired());
-            long version = Integer.toUnsignedLong(found.getVersion());
-            return new Desired(content.json(), content.revision(), content.point(), version, rowVersionOf(found));
+                    found.hasRowVersion() ? OptionalLong.of(found.getRowVersion()) : OptionalLong.empty());
         }
     }
 
@@ -127,13 +118,13 @@ public final class Devices {
     }
 
     /** Reads only the desired settings, linearizably. This costs less than {@link #get}. */
-    public Optional<Desired> getDesired(String device) {
+    public Optional<Content> getDesired(String device) {
         return getDesired(device, Options.LINEARIZABLE);
     }
 
     /** Reads only the desired settings, at a level. The result is empty if there is no document. */
-    public Optional<Desired> getDesired(String device, Read read) {
-        return find(device, read, View.VIEW_DESIRED).map(Desired::of);
+    public Optional<Content> getDesired(String device, Read read) {
+        return find(device, read, View.VIEW_DESIRED).map(found -> Content.of(found.getDesired()));
     }
 
     /** Patches a document atomically, and creates it if there is none. A failed condition is CONDITION_FAILED. */
@@ -176,10 +167,6 @@ public final class Devices {
     private Optional<DeviceDocument> find(String device, Read read, View view) {
         var response = pipeline.call(new DeviceCalls.Read(device, read.get(), view));
         return response.hasDocument() ? Optional.of(response.getDocument()) : Optional.empty();
-    }
-
-    private static OptionalLong rowVersionOf(DeviceDocument document) {
-        return document.hasRowVersion() ? OptionalLong.of(document.getRowVersion()) : OptionalLong.empty();
     }
 
     private boolean delete(String device, DevicesDeleteRequest.Builder request) {
