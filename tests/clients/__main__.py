@@ -20,12 +20,13 @@ from holdfast_chaos.cluster.cluster import Cluster
 
 from tests.clients import faults, half_broken
 from tests.clients.driving import PACKAGES, Client, Driver, chosen, install
+from tests.clients.histories import History
 from tests.integration.example_programs import Missing
 from tests.integration.process_cluster import running
 from tests.integration.secured_cluster import command
 
 FAULTS = faults.FAULTS | half_broken.FAULTS
-PARTS = (*FAULTS, "cost", "burst", "flood")
+PARTS = (*FAULTS, "devices", "cost", "burst", "flood")
 BARE = ("python", "rust", "curl")
 PAIRS = 40
 CALLS = 50
@@ -85,13 +86,21 @@ async def run_faults(home: Path, commands: dict[str, list[str]], titles: list[st
             for name, load in (await stage.run(FAULTS[title])).items():
                 for figure in figures(FAULTS[title], stage, name, load):
                     report(title, name, *figure)
-            problems = stage.history.problems()
-            counts = ", ".join(
-                f"{stage.history.succeeded(name)} {name}" for name in (*packages, faults.BARE_STREAM)
-            )
-            report(title, "history", counts, "valid", not problems)
-            for problem in problems[:3]:
-                report(title, "history", problem, "", False)
+            report_history(title, "history", stage.history, [*packages, faults.BARE_STREAM])
+
+
+async def run_device_faults(home: Path, packages: dict[str, list[str]]) -> None:
+    async with faults.staged(Cluster(home), packages, {}, is_full=True, evicts=False) as stage:
+        for fault in faults.FOR_DEVICES:
+            report_history("devices", fault.__name__, await stage.run_with_devices(fault), [*packages])
+
+
+def report_history(part: str, title: str, history: History, sessions: list[str]) -> None:
+    problems = history.problems()
+    counts = ", ".join(f"{history.succeeded(name)} {name}" for name in sessions)
+    report(part, title, counts, "valid", not problems)
+    for problem in problems[:3]:
+        report(part, title, problem, "", False)
 
 
 def call_us(client: Client, call: str, count: int = CALLS) -> float:
@@ -190,12 +199,14 @@ def main() -> None:
             report("install", name, str(missing), "", False)
     if titles:
         asyncio.run(run_faults(home / "faults", commands, titles))
+    clients = {name: words for name, words in commands.items() if name in ("python", *PACKAGES)}
+    if "devices" in parts:
+        asyncio.run(run_device_faults(home / "devices", clients))
     if "cost" in parts:
         with running(home / "cost", nodes=1) as cluster:
             for name in filter(commands.__contains__, PACKAGES):
                 measure_cost(name, commands[name], cluster.endpoints)
     if {"burst", "flood"} & set(parts):
-        clients = {name: words for name, words in commands.items() if name in ("python", *PACKAGES)}
         measure_overload(home / "overload", clients, with_flood="flood" in parts)
     if missed:
         raise SystemExit(f"{len(missed)} missed. The logs of the nodes are in {home}")

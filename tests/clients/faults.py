@@ -24,7 +24,7 @@ from holdfast_chaos.cluster.links import between
 from holdfast_chaos.cluster.node_process import eventually
 
 from tests.clients.driving import ANSWER_S, PATIENT_MS, Client, Driver, Failed
-from tests.clients.histories import BareStream, History
+from tests.clients.histories import BareStream, DeviceHistory, History
 
 NAMESPACE = "counters"
 BARE_STREAM = "bare stream"
@@ -186,9 +186,26 @@ class Stage:
             await asyncio.gather(*(load.check(judge) for load in loads))
         return self.loads
 
+    async def run_with_devices(self, fault) -> DeviceHistory:
+        """Runs one fault, while another client in each driver makes calls on devices."""
+        history = DeviceHistory()
+
+        async def take_part(name: str, driver: Driver) -> None:
+            client = await asyncio.to_thread(driver.connect, None, namespace=NAMESPACE)
+            await history.call_in_turn(name, partial(asked, client))
+            await asked(client, "close")
+
+        async with asyncio.TaskGroup() as callers:
+            for name, driver in self.drivers.items():
+                callers.create_task(take_part(name, driver))
+            await eventually(lambda: all(map(history.writes, self.drivers)), "all clients update devices")
+            await self.run(fault)
+            history.is_over = True
+        return history
+
 
 @asynccontextmanager
-async def staged(cluster: Cluster, packages: dict, bare: dict, *, is_full: bool = False):
+async def staged(cluster: Cluster, packages: dict, bare: dict, *, is_full: bool = False, evicts: bool = True):
     """Starts the cluster and the drivers. packages, bare: their commands, by name."""
     async with cluster, AsyncExitStack() as stack:
         for node in cluster.nodes.values():
@@ -198,7 +215,7 @@ async def staged(cluster: Cluster, packages: dict, bare: dict, *, is_full: bool 
         words = (
             f"namespace create {NAMESPACE} --hashed --shards 16 --timeout 60s --endpoints {cluster.endpoints}"
         )
-        await checked_cli(*words.split())
+        await checked_cli(*words.split(), *([] if evicts else ["--noevict"]))
         stage = Stage(cluster, is_full=is_full)
         tls = {name: value for name, value in os.environ.items() if name.startswith("HOLDFAST_TLS_")}
         for name, command in (packages | bare).items():
@@ -278,6 +295,7 @@ async def split(stage: Stage) -> None:
 
 FAULTS = {fault.__name__: fault for fault in (kill, stop, rolling_restart, freeze, cut_off, outage, split)}
 FOR_STUBS = (kill, freeze, split)
+FOR_DEVICES = (kill, freeze, cut_off, split)
 
 
 def problems(name: str, load: Load) -> list[str]:

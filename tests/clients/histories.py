@@ -1,17 +1,19 @@
 """Records what all clients see of shared keys during a fault, for the checkers of the chaos harness.
 
 Each client is one session with several hands. They put, put with a condition, and read at the levels
-LINEARIZABLE and SESSION. A bare stream takes part too.
+LINEARIZABLE and SESSION. A bare stream takes part too. A DeviceHistory does the same with devices.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import random
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 import grpc
 from holdfast._shared.network.endpoints import find_credentials
@@ -33,6 +35,7 @@ PAUSE_S = 0.3  # of a hand, after its three calls
 KEYS = 4
 PUTS_PER_GENERATION = 60
 """Then all clients take new keys. Each unknown outcome can double the search for an order of its key."""
+DELETE_EVERY = 10  # writes of devices
 SILENCE_S = 2.0
 """After this long without a result, a bare stream is left."""
 
@@ -64,7 +67,7 @@ class History:
             key = f"{self._prefix}{number // PUTS_PER_GENERATION}/{rng.randrange(KEYS)}"
             revision = await self._get(process, session, ask, key, rng.choice(("LINEARIZABLE", "SESSION")))
             expect = rng.choice((None, revision))
-            if not await self._put(process, session, ask, key, f"{session} {number}", expect):
+            if not await self._write(process, session, ask, key, f"{session} {number}", expect):
                 process = next(self._processes)
             await self._get(process, session, ask, key, "SESSION")
             await asyncio.sleep(PAUSE_S)
@@ -80,7 +83,7 @@ class History:
         self._recorder.write(process, Type.OK, "get", value=found["value"], revision=int(found["revision"]))
         return int(found["revision"])
 
-    async def _put(
+    async def _write(
         self, process: int, session: str, ask: Ask, key: str, value: str, expect: int | None
     ) -> bool:
         """Returns whether the outcome is known."""
@@ -91,11 +94,19 @@ class History:
         try:
             revision = await ask("put", key=key, value=value, **condition)
         except Failed as failure:
-            is_known = failure.outcome == "REFUSED"
-            self._recorder.write(process, Type.FAIL if is_known else Type.INFO, "put", error=failure.reason)
-            return is_known
+            return self._note_failure(process, "put", failure)
         self._recorder.write(process, Type.OK, "put", revision=int(revision))
         return True
+
+    def _note_failure(self, process: int, op: str, failure: Failed) -> bool:
+        """Returns whether the outcome of the write is known."""
+        is_known = failure.outcome == "REFUSED"
+        self._recorder.write(process, Type.FAIL if is_known else Type.INFO, op, error=failure.reason)
+        return is_known
+
+    def writes(self, session: str) -> int:
+        """Counts those that have succeeded."""
+        return sum(each.is_ok and each.is_write and each.session == session for each in pair(self._events))
 
     def succeeded(self, session: str) -> int:
         return sum(each.is_ok and each.session == session for each in pair(self._events))
@@ -110,6 +121,47 @@ class History:
             if result.verdict is not Verdict.VALID
             for finding in result.findings
         ]
+
+
+class DeviceHistory(History):
+    """Each key is a device with one setting, and has the revision of `desired`. Some writes are deletes.
+
+    A device is deleted at most once. After a lost answer a client takes a missing document for its own work,
+    so two racing deletes could both report success.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._writes = itertools.count(1)
+        self._deleted: set[str] = set()
+
+    async def call_in_turn(self, session: str, ask: Ask) -> None:
+        await super().call_in_turn(session, partial(_ask_about_device, ask))
+
+    async def _write(
+        self, process: int, session: str, ask: Ask, key: str, value: str, expect: int | None
+    ) -> bool:
+        if next(self._writes) % DELETE_EVERY or key in self._deleted:
+            return await super()._write(process, session, ask, key, value, expect)
+        self._deleted.add(key)
+        self._recorder.write(process, Type.INVOKE, "delete", key=key, session=session)
+        try:
+            has_existed = await ask("delete", key=key)
+        except Failed as failure:
+            return self._note_failure(process, "delete", failure)
+        self._recorder.write(process, Type.OK, "delete", revision=None if has_existed else 0)
+        return True
+
+
+async def _ask_about_device(ask: Ask, op: str, key: str, value: str = "", **options):
+    """Translates a `get`, `put` or `delete` into the call on a device."""
+    if op == "get":
+        found = await ask("device_get", device=key, **options)
+        return found and {"value": json.loads(found["desired"])["value"], "revision": found["revision"]}
+    if op == "put":
+        updated = await ask("device_update", device=key, desired=json.dumps({"value": value}), **options)
+        return updated["revision"]
+    return await ask("device_delete", device=key)
 
 
 async def _each_of(queue: asyncio.Queue):

@@ -51,7 +51,7 @@ async def use(name: str, driver: Driver, address: str) -> None:
     assert dict(await asked(client, "scan", prefix=f"{name}/many/")) == items, name
     assert (await asked(client, "delete_prefix", prefix=f"{name}/many/"))["count"] == 50, name
 
-    assert await asked(client, "device_update", device=f"{name}-lamp", desired=NEW) == 1, name
+    assert (await asked(client, "device_update", device=f"{name}-lamp", desired=NEW))["version"] == 1, name
     found = await asked(client, "device_get", device=f"{name}-lamp", level="SESSION")
     assert json.loads(found["desired"]) == json.loads(NEW), name
     await asked(client, "close")

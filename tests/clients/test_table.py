@@ -407,12 +407,14 @@ def fleet(driver):
 
 def test_device_settings_are_updated_and_deleted_under_a_condition(fleet, cluster, key):
     assert fleet("device_get", device=key) is None
-    assert fleet("device_update", device=key, desired='{"mode": "eco", "é": [1]}', if_version=0) == 1
+    assert (
+        fleet("device_update", device=key, desired='{"mode": "eco", "é": [1]}', if_version=0)["version"] == 1
+    )
     assert (
         refusal(fleet, "device_update", device=key, desired='{"mode": "x"}', if_version=0)
         == "CONDITION_FAILED"
     )
-    assert fleet("device_update", device=key, desired='{"mode": null}', if_version=1) == 2
+    assert fleet("device_update", device=key, desired='{"mode": null}', if_version=1)["version"] == 2
 
     with cluster.connect(cluster.token, namespace="fleet") as judge:
         assert judge.devices.get(key).desired == {"é": [1]}
@@ -421,6 +423,24 @@ def test_device_settings_are_updated_and_deleted_under_a_condition(fleet, cluste
         assert (json.loads(found["desired"]), found["version"]) == ({"é": [1]}, 2)
     assert refusal(fleet, "device_delete", device=key, if_version=1) == "CONDITION_FAILED"
     assert [fleet("device_delete", device=key) for _ in range(2)] == [True, False]
+
+
+def test_a_device_keeps_the_newest_version_of_its_row(name, fleet, key):
+    if name == "python":
+        pytest.skip("the SDK's driver has no calls for rows")
+
+    def stored():
+        desired = fleet("device_get_desired", device=key, level="SESSION")
+        return json.loads(desired), fleet("device_get", device=key).get("row_version", "")
+
+    assert fleet("device_get_desired", device=key) is None
+    fleet("device_update", device=key, desired='{"a": 1}')
+    assert stored() == ({"a": 1}, "")
+    for version, desired in (("0", {"b": 2}), (str(2**60 + 1), {})):
+        assert not fleet("device_update_row", device=key, desired=json.dumps(desired), row_version=version)
+        assert stored() == (desired, version)
+    assert fleet("device_update_row", device=key, desired='{"late": 1}', row_version=str(2**60))
+    assert stored() == ({}, str(2**60 + 1))
 
 
 def test_a_watch_of_a_device_resumes_with_what_was_missed(fleet, key):

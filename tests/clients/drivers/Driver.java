@@ -74,13 +74,26 @@ public record Driver(JsonObject fields) {
             case "pipeline" -> pipeline(client.async());
             case "device_get" -> client.devices()
                     .get(text("device"), read())
-                    .map(found -> Map.of("desired", found.desired().json(), "version", found.version()))
+                    .map(found -> Map.of(
+                            "desired", found.desired().json(),
+                            "version", found.version(),
+                            "revision", "" + found.desired().revision(),
+                            "row_version", found.rowVersion().isEmpty() ? "" : "" + found.rowVersion().getAsLong()))
+                    .orElse(null);
+            case "device_get_desired" -> client.devices()
+                    .getDesired(text("device"), read())
+                    .map(found -> found.json())
                     .orElse(null);
             case "device_update" -> {
                 var update = DeviceUpdate.desired(text("desired"));
                 if (has("if_version")) update = update.ifVersion(number("if_version"));
-                yield client.devices().update(text("device"), update).version();
+                if (has("if_revision")) update = update.ifRevision(number("if_revision"));
+                var updated = client.devices().update(text("device"), update);
+                yield Map.of("version", updated.version(), "revision", "" + updated.revision());
             }
+            case "device_update_row" -> client.devices()
+                    .update(text("device"), DeviceUpdate.row(number("row_version"), text("desired")))
+                    .isSuperseded();
             case "device_delete" -> has("if_version")
                     ? client.devices().deleteIfVersion(text("device"), number("if_version"))
                     : client.devices().delete(text("device"));

@@ -72,7 +72,7 @@ type request struct {
 	Exists                                                                         *bool
 	Compares, Then, Otherwise                                                      []request
 	By                                                                             int64                `json:",string"`
-	Revision                                                                       uint64               `json:",string"`
+	Revision, Row_version                                                          uint64               `json:",string"`
 	If_revision                                                                    *holdfast.IfRevision `json:",string"`
 	Initial                                                                        *holdfast.Initial    `json:",string"`
 	Minimum                                                                        *holdfast.Minimum    `json:",string"`
@@ -207,11 +207,26 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		if device == nil {
 			return nil, err
 		}
-		return object{"desired": string(device.Desired.JSON), "version": device.Version}, nil
+		document := object{"desired": string(device.Desired.JSON), "version": device.Version}
+		document["revision"] = fmt.Sprint(device.Desired.Revision)
+		if device.RowVersion != nil {
+			document["row_version"] = fmt.Sprint(*device.RowVersion)
+		}
+		return document, nil
+	case "device_get_desired":
+		desired, err := c.GetDesired(ctx, r.Device, level)
+		if desired == nil {
+			return nil, err
+		}
+		return string(desired.JSON), nil
+	case "device_update_row":
+		row := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired), RowVersion: &r.Row_version}
+		updated, err := c.UpdateDevice(ctx, r.Device, row)
+		return updated.Superseded, err
 	case "device_update":
 		update := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired)}
 		updated, err := c.UpdateDevice(ctx, r.Device, update, options[holdfast.DeviceCondition](r)...)
-		return updated.Version, err
+		return object{"version": updated.Version, "revision": fmt.Sprint(updated.Revision)}, err
 	case "device_delete":
 		return c.DeleteDevice(ctx, r.Device, options[holdfast.DeviceCondition](r)...)
 	case "device_watch":

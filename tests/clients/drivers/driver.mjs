@@ -144,10 +144,20 @@ const operations = {
   pipeline: (client, { calls }) => Promise.all(calls.map(({ op, ...request }) => perform(client, op, request))),
   async device_get(client, { device, ...options }) {
     const document = await client.devices.get(device, options);
-    return document && { desired: JSON.stringify(document.desired.values), version: document.version };
+    if (!document) return null;
+    const { values, revision } = document.desired;
+    return { desired: JSON.stringify(values), version: document.version, revision, row_version: document.rowVersion };
   },
-  device_update: async (client, { device, desired, ...options }) =>
-    (await client.devices.update(device, JSON.parse(desired), options)).version,
+  async device_get_desired(client, { device, ...options }) {
+    const desired = await client.devices.getDesired(device, options);
+    return desired && JSON.stringify(desired.values);
+  },
+  async device_update(client, { device, desired, ...options }) {
+    const { version, revision } = await client.devices.update(device, JSON.parse(desired), options);
+    return { version, revision };
+  },
+  device_update_row: async (client, { device, desired, rowVersion }) =>
+    (await client.devices.update(device, JSON.parse(desired), { rowVersion: BigInt(rowVersion) })).superseded,
   device_delete: (client, { device, ...options }) => client.devices.delete(device, options),
   async device_watch(client, { device, ...options }, { id }) {
     for await (const { kind, patch, point } of client.devices.watch(device, options)) {

@@ -73,9 +73,12 @@ async def perform_on_device(number, devices, op, given):
     match op:
         case "device_get":
             found = await devices.get(**given)
-            return None if found is None else {"desired": json.dumps(found.desired), "version": found.version}
+            if found is not None:
+                revision = str(found.desired.revision)
+                return {"desired": json.dumps(found.desired), "version": found.version, "revision": revision}
         case "device_update":
-            return (await devices.update(**given)).version
+            updated = await devices.update(**given)
+            return {"version": updated.version, "revision": str(int(updated))}
         case "device_delete":
             return await devices.delete(**given)
         case "device_watch":
