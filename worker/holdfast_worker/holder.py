@@ -58,6 +58,8 @@ class Holder:
     Attributes:
         phase: as in `Status`. Empty until the lease is taken.
         failures: how many calls of the kind have failed.
+        claimed_at: the monotonic time at which it took the lease.
+        has_lost_lease: the lease ended before it was released.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class Holder:
         self.job, self.revision, self.destination = entry.job, entry.revision, destination
         self.phase = self.problem = ""
         self.failures = 0
+        self.claimed_at, self.has_lost_lease = 0.0, False
         self._jobs, self._client = jobs, jobs.client
         self._worker, self._connect, self._hide = worker, connect, hide
         self._lease: Lease
@@ -110,6 +113,7 @@ class Holder:
         await self._rest(after_s)
         if self._leaving.is_set() or not await self._claim():
             return
+        self.claimed_at = time.monotonic()
         self._enter("starting")
         working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
         try:
@@ -117,6 +121,7 @@ class Holder:
                 await asyncio.wait([working], timeout=TICK_S)
                 self._take_report()
                 if not self._lease.is_held:
+                    self.has_lost_lease = True
                     self.leave("its lease has ended: this worker or the cluster was too slow")
         finally:
             self._leaving.set()
@@ -164,6 +169,7 @@ class Holder:
         if len(value) > STATE_BYTES_MAX:
             raise StoppedError(f"its state has {len(value)} bytes; the limit is {STATE_BYTES_MAX}")
         if not await self._client.txn([self._lease.fence], [Step.put(STATES + self.job.path, value)]):
+            self.has_lost_lease = True
             self.leave("its lease has ended")
             raise RetryError("this worker no longer holds the job")
 

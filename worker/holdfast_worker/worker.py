@@ -25,6 +25,7 @@ from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import obstacle
 from holdfast._shared.jobs.records import Job, Offer, Worker
 
+from holdfast_worker.backoff import Backoff
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Destination
 from holdfast_worker.holder import Holder
@@ -71,6 +72,7 @@ class WorkerProcess:
         self._tasks: set[asyncio.Task[None]] = set()
         self._left_alone: dict[str, str] = {}
         self._look_again = asyncio.Event()
+        self._backoff = Backoff()
 
     async def run(self) -> None:
         """Works until it is cancelled, and then releases its jobs.
@@ -195,6 +197,7 @@ class WorkerProcess:
         after_s = min(YIELD_S * len(self.holders), YIELD_S_MAX)
         if (last := entry.latest) and (last.phase, last.worker) == ("retrying", self.name):
             after_s = FAILED_HERE_S
+        after_s += self._backoff.delay_s(time.monotonic())
         self.holders[entry.job.path] = holder
         task = asyncio.create_task(self._hold(holder, after_s))
         self._tasks.add(task)
@@ -208,6 +211,8 @@ class WorkerProcess:
         except Exception:
             log.exception("job.failed job=%s", holder.job.path)
         else:
+            if holder.has_lost_lease:
+                self._backoff.note_loss(holder.claimed_at, time.monotonic())
             if holder.phase:
                 self._look_again.set()
         finally:
