@@ -63,6 +63,8 @@ FEATURES: Final = {
     7: (
         "a device keeps its settings if the cluster has none for it, unless its document was deleted",
         "updates of devices can carry the version of a database row",
+        "write-behind stores only the fields of a device that were written",
+        "write-behind does not take an uncached key for a missing row, and stores busy counters",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -106,6 +108,7 @@ REFUSED_COUNTS_LEVEL: Final = 6
 
 TOMBSTONES_LEVEL: Final = 7
 ROWS_LEVEL: Final = 7
+UNCACHED_ROWS_LEVEL: Final = 7
 
 
 def known(level: int) -> int:

@@ -11,6 +11,14 @@ from tests.release import protocol_surface
 from tests.release.comparing import differences
 
 ADDED: Final[dict[str, int]] = {
+    "layouts <BQ": 7,
+    "messages holdfast.v1.Change bounded": 7,
+    "messages holdfast.v1.Change changed_at": 7,
+    "messages holdfast.v1.Change inserted_at": 7,
+    "messages holdfast.v1.DeviceRecord intents": 7,
+    "messages holdfast.v1.DeviceRecord.Intents": 7,
+    "messages holdfast.v1.DeviceRecord.Intents.Erasure": 7,
+    "messages holdfast.v1.Increment settles": 7,
     "messages holdfast.v1.Delete leaves_tombstone": 7,
     "messages holdfast.v1.DeviceRecord row_revision": 7,
     "messages holdfast.v1.DeviceRecord row_version": 7,

@@ -1300,7 +1300,10 @@ type Increment struct {
 	// The TTL in ms if this increment creates the key; 0 means no expiry. An existing key keeps its TTL.
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// See Put.cached.
-	Cached        bool `protobuf:"varint,6,opt,name=cached,proto3" json:"cached,omitempty"`
+	Cached bool `protobuf:"varint,6,opt,name=cached,proto3" json:"cached,omitempty"`
+	// Internal: `by` is the number in the key's database row. Fails with CONDITION_FAILED unless the key's queued change
+	// has this Change.counted_at, and ends that mark. Not allowed in a transaction. Needs feature level 7.
+	Settles       uint64 `protobuf:"varint,7,opt,name=settles,proto3" json:"settles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1375,6 +1378,13 @@ func (x *Increment) GetCached() bool {
 		return x.Cached
 	}
 	return false
+}
+
+func (x *Increment) GetSettles() uint64 {
+	if x != nil {
+		return x.Settles
+	}
+	return 0
 }
 
 type IncrementResponse struct {
@@ -5949,7 +5959,17 @@ type Change struct {
 	CountedAt uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
 	// For a DELETED, or with `removed_at`: true if the removal may have replaced a write that the consumer never applied.
 	// Earlier changes of other keys may then refer to a database row that never existed.
-	HidesWrite    bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
+	HidesWrite bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
+	// The following change marks need feature level 7.
+	//
+	// If not 0, the value rests on a write at this revision that required the key to be absent. The key was not cached,
+	// but may have a database row. Do not overwrite such a row.
+	InsertedAt uint64 `protobuf:"varint,14,opt,name=inserted_at,json=insertedAt,proto3" json:"inserted_at,omitempty"`
+	// With `counted_from`: true if an increment had a bound, so the increments must not be added to another number.
+	Bounded bool `protobuf:"varint,15,opt,name=bounded,proto3" json:"bounded,omitempty"`
+	// For a device document: the consumer has already seen the fields with a lower revision, or they are older than the
+	// consumer. If 0, all fields count as new.
+	ChangedAt     uint64 `protobuf:"varint,16,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6073,6 +6093,27 @@ func (x *Change) GetHidesWrite() bool {
 		return x.HidesWrite
 	}
 	return false
+}
+
+func (x *Change) GetInsertedAt() uint64 {
+	if x != nil {
+		return x.InsertedAt
+	}
+	return 0
+}
+
+func (x *Change) GetBounded() bool {
+	if x != nil {
+		return x.Bounded
+	}
+	return false
+}
+
+func (x *Change) GetChangedAt() uint64 {
+	if x != nil {
+		return x.ChangedAt
+	}
+	return 0
 }
 
 // A key whose change a consumer could not apply.
@@ -7538,14 +7579,15 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x124\n" +
 	"\tincrement\x18\x02 \x01(\v2\x16.holdfast.v1.IncrementR\tincrement\x125\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\"\xba\x01\n" +
+	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\"\xd4\x01\n" +
 	"\tIncrement\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\x03R\x02by\x12\x18\n" +
 	"\ainitial\x18\x02 \x01(\x03R\ainitial\x12\x1d\n" +
 	"\aminimum\x18\x03 \x01(\x03H\x00R\aminimum\x88\x01\x01\x12\x1d\n" +
 	"\amaximum\x18\x04 \x01(\x03H\x01R\amaximum\x88\x01\x01\x12\x15\n" +
 	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x12\x16\n" +
-	"\x06cached\x18\x06 \x01(\bR\x06cachedB\n" +
+	"\x06cached\x18\x06 \x01(\bR\x06cached\x12\x18\n" +
+	"\asettles\x18\a \x01(\x04R\asettlesB\n" +
 	"\n" +
 	"\b_minimumB\n" +
 	"\n" +
@@ -7927,7 +7969,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x16\n" +
 	"\x06values\x18\x02 \x03(\fR\x06values\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x03(\x04R\x05ttlMs\x12*\n" +
-	"\x06errors\x18\x04 \x03(\v2\x12.holdfast.v1.ErrorR\x06errors\"\xc9\x03\n" +
+	"\x06errors\x18\x04 \x03(\v2\x12.holdfast.v1.ErrorR\x06errors\"\xa3\x04\n" +
 	"\x06Change\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -7946,7 +7988,12 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"counted_at\x18\f \x01(\x04R\tcountedAt\x12\x1f\n" +
 	"\vhides_write\x18\r \x01(\bR\n" +
-	"hidesWriteB\b\n" +
+	"hidesWrite\x12\x1f\n" +
+	"\vinserted_at\x18\x0e \x01(\x04R\n" +
+	"insertedAt\x12\x18\n" +
+	"\abounded\x18\x0f \x01(\bR\abounded\x12\x1d\n" +
+	"\n" +
+	"changed_at\x18\x10 \x01(\x04R\tchangedAtB\b\n" +
 	"\x06_valueB\v\n" +
 	"\t_key_textB\r\n" +
 	"\v_value_textB\x0f\n" +

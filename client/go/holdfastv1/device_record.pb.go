@@ -56,7 +56,9 @@ type DeviceRecord struct {
 	// Level 7. See DeviceDocument.
 	RowVersion *uint64 `protobuf:"varint,17,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
 	// Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision.
-	RowRevision   *uint64 `protobuf:"varint,18,opt,name=row_revision,json=rowRevision,proto3,oneof" json:"row_revision,omitempty"`
+	RowRevision *uint64 `protobuf:"varint,18,opt,name=row_revision,json=rowRevision,proto3,oneof" json:"row_revision,omitempty"`
+	// Level 7. Only in a namespace with a consumer that stores.
+	Intents       *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -208,6 +210,13 @@ func (x *DeviceRecord) GetRowRevision() uint64 {
 		return *x.RowRevision
 	}
 	return 0
+}
+
+func (x *DeviceRecord) GetIntents() *DeviceRecord_Intents {
+	if x != nil {
+		return x.Intents
+	}
+	return nil
 }
 
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
@@ -839,11 +848,128 @@ func (x *DeviceRecord_Connection) GetWasBrief() bool {
 	return false
 }
 
+// What writes have meant for a database row, which may hold fields that the document lacks.
+type DeviceRecord_Intents struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Oldest first.
+	Erasures []*DeviceRecord_Intents_Erasure `protobuf:"bytes,1,rep,name=erasures,proto3" json:"erasures,omitempty"`
+	// They have been recorded since the document was created.
+	IsComplete bool `protobuf:"varint,2,opt,name=is_complete,json=isComplete,proto3" json:"is_complete,omitempty"`
+	// The revision of a write that required the device to have no settings yet.
+	InitialRevision *uint64 `protobuf:"varint,3,opt,name=initial_revision,json=initialRevision,proto3,oneof" json:"initial_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *DeviceRecord_Intents) Reset() {
+	*x = DeviceRecord_Intents{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRecord_Intents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRecord_Intents) ProtoMessage() {}
+
+func (x *DeviceRecord_Intents) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRecord_Intents.ProtoReflect.Descriptor instead.
+func (*DeviceRecord_Intents) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 5}
+}
+
+func (x *DeviceRecord_Intents) GetErasures() []*DeviceRecord_Intents_Erasure {
+	if x != nil {
+		return x.Erasures
+	}
+	return nil
+}
+
+func (x *DeviceRecord_Intents) GetIsComplete() bool {
+	if x != nil {
+		return x.IsComplete
+	}
+	return false
+}
+
+func (x *DeviceRecord_Intents) GetInitialRevision() uint64 {
+	if x != nil && x.InitialRevision != nil {
+		return *x.InitialRevision
+	}
+	return 0
+}
+
+// A JSON Pointer, beginning with the section, that a write has deleted or replaced.
+type DeviceRecord_Intents_Erasure struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRecord_Intents_Erasure) Reset() {
+	*x = DeviceRecord_Intents_Erasure{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRecord_Intents_Erasure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRecord_Intents_Erasure) ProtoMessage() {}
+
+func (x *DeviceRecord_Intents_Erasure) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRecord_Intents_Erasure.ProtoReflect.Descriptor instead.
+func (*DeviceRecord_Intents_Erasure) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 5, 0}
+}
+
+func (x *DeviceRecord_Intents_Erasure) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Intents_Erasure) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x98\x10\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc9\x12\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -867,7 +993,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"connection\x12$\n" +
 	"\vrow_version\x18\x11 \x01(\x04H\x01R\n" +
 	"rowVersion\x88\x01\x01\x12&\n" +
-	"\frow_revision\x18\x12 \x01(\x04H\x02R\vrowRevision\x88\x01\x01\x1a\x9e\x01\n" +
+	"\frow_revision\x18\x12 \x01(\x04H\x02R\vrowRevision\x88\x01\x01\x12;\n" +
+	"\aintents\x18\x18 \x01(\v2!.holdfast.v1.DeviceRecord.IntentsR\aintents\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +
@@ -925,7 +1052,16 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSince\x12 \n" +
 	"\twas_brief\x18\b \x01(\bH\x00R\bwasBrief\x88\x01\x01B\f\n" +
 	"\n" +
-	"_was_briefB\v\n" +
+	"_was_brief\x1a\xf1\x01\n" +
+	"\aIntents\x12E\n" +
+	"\berasures\x18\x01 \x03(\v2).holdfast.v1.DeviceRecord.Intents.ErasureR\berasures\x12\x1f\n" +
+	"\vis_complete\x18\x02 \x01(\bR\n" +
+	"isComplete\x12.\n" +
+	"\x10initial_revision\x18\x03 \x01(\x04H\x00R\x0finitialRevision\x88\x01\x01\x1a9\n" +
+	"\aErasure\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevisionB\x13\n" +
+	"\x11_initial_revisionB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
 	"\r_row_revisionJ\x04\b\a\x10\b\"\x82\x01\n" +
@@ -948,31 +1084,35 @@ func file_holdfast_v1_device_record_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_device_record_proto_rawDescData
 }
 
-var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_holdfast_v1_device_record_proto_goTypes = []any{
-	(*DeviceRecord)(nil),            // 0: holdfast.v1.DeviceRecord
-	(*DeviceSearch)(nil),            // 1: holdfast.v1.DeviceSearch
-	(*DeviceRecord_Section)(nil),    // 2: holdfast.v1.DeviceRecord.Section
-	(*DeviceRecord_Receipt)(nil),    // 3: holdfast.v1.DeviceRecord.Receipt
-	(*DeviceRecord_Mark)(nil),       // 4: holdfast.v1.DeviceRecord.Mark
-	(*DeviceRecord_Trial)(nil),      // 5: holdfast.v1.DeviceRecord.Trial
-	(*DeviceRecord_Connection)(nil), // 6: holdfast.v1.DeviceRecord.Connection
-	(*DeviceSelection)(nil),         // 7: holdfast.v1.DeviceSelection
+	(*DeviceRecord)(nil),                 // 0: holdfast.v1.DeviceRecord
+	(*DeviceSearch)(nil),                 // 1: holdfast.v1.DeviceSearch
+	(*DeviceRecord_Section)(nil),         // 2: holdfast.v1.DeviceRecord.Section
+	(*DeviceRecord_Receipt)(nil),         // 3: holdfast.v1.DeviceRecord.Receipt
+	(*DeviceRecord_Mark)(nil),            // 4: holdfast.v1.DeviceRecord.Mark
+	(*DeviceRecord_Trial)(nil),           // 5: holdfast.v1.DeviceRecord.Trial
+	(*DeviceRecord_Connection)(nil),      // 6: holdfast.v1.DeviceRecord.Connection
+	(*DeviceRecord_Intents)(nil),         // 7: holdfast.v1.DeviceRecord.Intents
+	(*DeviceRecord_Intents_Erasure)(nil), // 8: holdfast.v1.DeviceRecord.Intents.Erasure
+	(*DeviceSelection)(nil),              // 9: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_device_record_proto_depIdxs = []int32{
-	2, // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
-	2, // 1: holdfast.v1.DeviceRecord.reported:type_name -> holdfast.v1.DeviceRecord.Section
-	2, // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
-	3, // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
-	4, // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
-	6, // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
-	7, // 6: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
-	5, // 7: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	2,  // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
+	2,  // 1: holdfast.v1.DeviceRecord.reported:type_name -> holdfast.v1.DeviceRecord.Section
+	2,  // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
+	3,  // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
+	4,  // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
+	6,  // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
+	7,  // 6: holdfast.v1.DeviceRecord.intents:type_name -> holdfast.v1.DeviceRecord.Intents
+	9,  // 7: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
+	5,  // 8: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
+	8,  // 9: holdfast.v1.DeviceRecord.Intents.erasures:type_name -> holdfast.v1.DeviceRecord.Intents.Erasure
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_device_record_proto_init() }
@@ -984,13 +1124,14 @@ func file_holdfast_v1_device_record_proto_init() {
 	file_holdfast_v1_device_record_proto_msgTypes[0].OneofWrappers = []any{}
 	file_holdfast_v1_device_record_proto_msgTypes[4].OneofWrappers = []any{}
 	file_holdfast_v1_device_record_proto_msgTypes[6].OneofWrappers = []any{}
+	file_holdfast_v1_device_record_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_device_record_proto_rawDesc), len(file_holdfast_v1_device_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

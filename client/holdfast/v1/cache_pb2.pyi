@@ -642,6 +642,7 @@ class Increment(_message.Message):
     MAXIMUM_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
     CACHED_FIELD_NUMBER: _builtins.int
+    SETTLES_FIELD_NUMBER: _builtins.int
     by: _builtins.int
     """The amount to add, which may be negative. Default: 0."""
     initial: _builtins.int
@@ -658,6 +659,10 @@ class Increment(_message.Message):
     """The TTL in ms if this increment creates the key; 0 means no expiry. An existing key keeps its TTL."""
     cached: _builtins.bool
     """See Put.cached."""
+    settles: _builtins.int
+    """Internal: `by` is the number in the key's database row. Fails with CONDITION_FAILED unless the key's queued change
+    has this Change.counted_at, and ends that mark. Not allowed in a transaction. Needs feature level 7.
+    """
     def __init__(
         self,
         *,
@@ -667,10 +672,11 @@ class Increment(_message.Message):
         maximum: _builtins.int | None = ...,
         ttl_ms: _builtins.int = ...,
         cached: _builtins.bool = ...,
+        settles: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "cached", b"cached", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "cached", b"cached", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "settles", b"settles", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__maximum: _TypeAlias = _typing.Literal["maximum"]  # noqa: Y015
     _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
@@ -3007,6 +3013,9 @@ class Change(_message.Message):
     COUNTED_FROM_FIELD_NUMBER: _builtins.int
     COUNTED_AT_FIELD_NUMBER: _builtins.int
     HIDES_WRITE_FIELD_NUMBER: _builtins.int
+    INSERTED_AT_FIELD_NUMBER: _builtins.int
+    BOUNDED_FIELD_NUMBER: _builtins.int
+    CHANGED_AT_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is reported as a PUT."""
     key: _builtins.bytes
@@ -3042,6 +3051,18 @@ class Change(_message.Message):
     """For a DELETED, or with `removed_at`: true if the removal may have replaced a write that the consumer never applied.
     Earlier changes of other keys may then refer to a database row that never existed.
     """
+    inserted_at: _builtins.int
+    """The following change marks need feature level 7.
+
+    If not 0, the value rests on a write at this revision that required the key to be absent. The key was not cached,
+    but may have a database row. Do not overwrite such a row.
+    """
+    bounded: _builtins.bool
+    """With `counted_from`: true if an increment had a bound, so the increments must not be added to another number."""
+    changed_at: _builtins.int
+    """For a device document: the consumer has already seen the fields with a lower revision, or they are older than the
+    consumer. If 0, all fields count as new.
+    """
     def __init__(
         self,
         *,
@@ -3058,10 +3079,13 @@ class Change(_message.Message):
         counted_from: _builtins.int | None = ...,
         counted_at: _builtins.int = ...,
         hides_write: _builtins.bool = ...,
+        inserted_at: _builtins.int = ...,
+        bounded: _builtins.bool = ...,
+        changed_at: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "counted_from", b"counted_from", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "counted_at", b"counted_at", "counted_from", b"counted_from", "hides_write", b"hides_write", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "removed_at", b"removed_at", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "bounded", b"bounded", "changed_at", b"changed_at", "copied", b"copied", "counted_at", b"counted_at", "counted_from", b"counted_from", "hides_write", b"hides_write", "inserted_at", b"inserted_at", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "removed_at", b"removed_at", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__counted_from: _TypeAlias = _typing.Literal["counted_from"]  # noqa: Y015
     _WhichOneofArgType__counted_from: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from"]  # noqa: Y015

@@ -285,6 +285,60 @@ class DeviceRecord(_message.Message):
         _WhichOneofArgType__was_brief: _TypeAlias = _typing.Literal["_was_brief", b"_was_brief"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType__was_brief) -> _WhichOneofReturnType__was_brief | None: ...
 
+    @_typing.final
+    class Intents(_message.Message):
+        """What writes have meant for a database row, which may hold fields that the document lacks."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        @_typing.final
+        class Erasure(_message.Message):
+            """A JSON Pointer, beginning with the section, that a write has deleted or replaced."""
+
+            DESCRIPTOR: _descriptor.Descriptor
+
+            PATH_FIELD_NUMBER: _builtins.int
+            REVISION_FIELD_NUMBER: _builtins.int
+            path: _builtins.str
+            revision: _builtins.int
+            def __init__(
+                self,
+                *,
+                path: _builtins.str = ...,
+                revision: _builtins.int = ...,
+            ) -> None: ...
+            _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+            def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+            _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "revision", b"revision"]  # noqa: Y015
+            def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+            def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+        ERASURES_FIELD_NUMBER: _builtins.int
+        IS_COMPLETE_FIELD_NUMBER: _builtins.int
+        INITIAL_REVISION_FIELD_NUMBER: _builtins.int
+        is_complete: _builtins.bool
+        """They have been recorded since the document was created."""
+        initial_revision: _builtins.int
+        """The revision of a write that required the device to have no settings yet."""
+        @_builtins.property
+        def erasures(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceRecord.Intents.Erasure]:
+            """Oldest first."""
+
+        def __init__(
+            self,
+            *,
+            erasures: _abc.Iterable[Global___DeviceRecord.Intents.Erasure] | None = ...,
+            is_complete: _builtins.bool = ...,
+            initial_revision: _builtins.int | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_initial_revision", b"_initial_revision", "initial_revision", b"initial_revision"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_initial_revision", b"_initial_revision", "erasures", b"erasures", "initial_revision", b"initial_revision", "is_complete", b"is_complete"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__initial_revision: _TypeAlias = _typing.Literal["initial_revision"]  # noqa: Y015
+        _WhichOneofArgType__initial_revision: _TypeAlias = _typing.Literal["_initial_revision", b"_initial_revision"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__initial_revision) -> _WhichOneofReturnType__initial_revision | None: ...
+
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     DESIRED_FIELD_NUMBER: _builtins.int
@@ -302,6 +356,7 @@ class DeviceRecord(_message.Message):
     CONNECTION_FIELD_NUMBER: _builtins.int
     ROW_VERSION_FIELD_NUMBER: _builtins.int
     ROW_REVISION_FIELD_NUMBER: _builtins.int
+    INTENTS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -340,6 +395,10 @@ class DeviceRecord(_message.Message):
 
     @_builtins.property
     def connection(self) -> Global___DeviceRecord.Connection: ...
+    @_builtins.property
+    def intents(self) -> Global___DeviceRecord.Intents:
+        """Level 7. Only in a namespace with a consumer that stores."""
+
     def __init__(
         self,
         *,
@@ -360,10 +419,11 @@ class DeviceRecord(_message.Message):
         connection: Global___DeviceRecord.Connection | None = ...,
         row_version: _builtins.int | None = ...,
         row_revision: _builtins.int | None = ...,
+        intents: Global___DeviceRecord.Intents | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015
