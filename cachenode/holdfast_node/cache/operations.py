@@ -182,6 +182,8 @@ def write(space: Keyspace, op: Op) -> OpResult:
     old = space.live(key) if space.buckets.deadlines.count else space.buckets.get(key)
     revision = space.revision + 1
     result, event, record = _STEPS[kind](op, old, space.stamp_ms, revision)
+    if op.leaves_tombstone and not result.error:
+        tombstones.add(space.tombstones, key, space.stamp_ms)
     if not event:
         return result
     if record is not None:
@@ -190,8 +192,6 @@ def write(space: Keyspace, op: Op) -> OpResult:
             refusal = make_room(space, Size(growth, old is None), Size(counted_bytes(key, record), 1), (key,))
             if refusal is not None:
                 return refusal
-    elif op.leaves_tombstone:
-        tombstones.add(space.tombstones, key, space.stamp_ms)
     space.revision = revision
     space.change(event, key, revision, record, old)
     return result
@@ -236,7 +236,7 @@ def _selected_keys(space: Keyspace, op: Op) -> tuple[list[tuple[bytes, bytes]], 
     return selected, b""
 
 
-def _holds(compare: Compare, record: bytes | None) -> bool:
+def holds(compare: Compare, record: bytes | None) -> bool:
     if compare.revision == NO_REVISION:
         return compare.exists == (record is not None)
     present: int = 0 if record is None else _unpack(record)[1]
@@ -245,8 +245,8 @@ def _holds(compare: Compare, record: bytes | None) -> bool:
 
 def branch(space: Keyspace, txn: Transaction) -> tuple[Op, ...]:
     """The steps that the compares of a transaction choose now."""
-    holds = all(_holds(compare, space.buckets.get(compare.key)) for compare in txn.compares)
-    return txn.then if holds else txn.otherwise
+    succeeds = all(holds(compare, space.buckets.get(compare.key)) for compare in txn.compares)
+    return txn.then if succeeds else txn.otherwise
 
 
 def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
@@ -274,7 +274,7 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
     if expired:
         space.expire(expired)
         before.update(dict.fromkeys(expired))
-    succeeded = all(_holds(compare, before[compare.key]) for compare in compares)
+    succeeded = all(holds(compare, before[compare.key]) for compare in compares)
     after = dict(before)
     events: dict[bytes, int] = {}
     results = []

@@ -24,7 +24,12 @@ from holdfast_node.devices.history import device_history
 from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
-from holdfast_node.feature_levels import DEVICE_CREDENTIALS_LEVEL, DEVICES_LEVEL, VERSIONS_LEVEL
+from holdfast_node.feature_levels import (
+    DEVICE_CREDENTIALS_LEVEL,
+    DEVICES_LEVEL,
+    UNCACHED_ROWS_LEVEL,
+    VERSIONS_LEVEL,
+)
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
@@ -232,7 +237,9 @@ class DevicesService:
         """What the seals of its documents must name."""
         context, space = self._context, self._core.namespaces.get(namespace)
         seals = context.feature_level >= VERSIONS_LEVEL
-        return home_of(namespace, space.home if space else 0, context.incarnation, seals)
+        consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
+        is_stored = bool(consumers) and any(each.stores for each in consumers)
+        return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored)
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
         """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.

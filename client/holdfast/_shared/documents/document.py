@@ -8,12 +8,12 @@ import math
 import operator
 import re
 import zlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.documents import confirmation, flat, marks, patches
+from holdfast._shared.documents import confirmation, flat, intents, marks, patches
 from holdfast._shared.documents.home import LOW_BITS, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
@@ -107,6 +107,8 @@ class Document:
         self._stored = {"desired": desired, "reported": reported, "labels": labels}
         if record.HasField("row_revision"):
             self._complete_row_revision()
+        if record.HasField("intents"):
+            intents.complete(record.intents, key_revision, is_copy=self._is_copy)
         self._revisions = {
             "desired": self._completed(desired),
             "reported": self._completed(reported),
@@ -121,6 +123,8 @@ class Document:
         if not self.key_revision:
             if home.seals:
                 self._count_change()
+            if home.is_stored:
+                record.intents.is_complete = True
             return
         self._is_copy = bool(record.version) or not home.is_old
         if not home.seals:
@@ -271,6 +275,15 @@ class Document:
         """Records that `desired` is meant as it is, even if it is empty."""
         if not self._stored["desired"].json:
             self._stored["desired"].json, self.must_be_stored = "{}", True
+
+    def note_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
+        """Call it after a write's patches. is_initial: the write requires that there are no settings yet."""
+        if self._home is None or not self._home.is_stored or self._home.is_mirror:
+            self.record.ClearField("intents")  # they would have gaps
+        elif is_initial:
+            self.record.intents.initial_revision = 0
+        elif intents.note(self.record.intents, list(erased), has_changed=self._has_changed):
+            self.must_be_stored = True
 
     def set_row_version(self, version: int) -> None:
         """Records that `desired` now equals this version of a row."""

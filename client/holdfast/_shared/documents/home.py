@@ -25,12 +25,14 @@ class Home(NamedTuple):
         seals: the cluster has feature level 4.
         is_old: it dates from before that level, so documents without a seal may be its own.
         is_mirror: it is not the primary, so copies keep the versions of their source.
+        is_stored: a consumer stores its keys in a database, and the cluster has feature level 7.
     """
 
     number: int
     seals: bool = True
     is_old: bool = False
     is_mirror: bool = False
+    is_stored: bool = False
 
     def seal(self, device: str, key_revision: int) -> bytes:
         """The name counts because a key in another shard can get the same revision."""
@@ -38,6 +40,8 @@ class Home(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
-def home_of(namespace: str, drawn: int, incarnation: int, seals: bool) -> Home:
+def home_of(namespace: str, drawn: int, incarnation: int, seals: bool, is_stored: bool = False) -> Home:
     """drawn: Namespace.home."""
-    return Home(zlib.crc32(f"{incarnation} {drawn} {namespace}".encode()), seals, not drawn)
+    return Home(
+        zlib.crc32(f"{incarnation} {drawn} {namespace}".encode()), seals, not drawn, is_stored=is_stored
+    )

@@ -7,7 +7,17 @@ from functools import lru_cache
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import connections, listing, marks, patches, schema, signs, views, writing
+from holdfast._shared.documents import (
+    connections,
+    intents,
+    listing,
+    marks,
+    patches,
+    schema,
+    signs,
+    views,
+    writing,
+)
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
 from holdfast._shared.documents.store import (
@@ -197,9 +207,14 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
             response.previous.CopyFrom(document.message(with_fields=True))
         if row is not None and row.version < document.record.row_version:
             return False
+        is_conditional = request.HasField("if_revision") or request.HasField("if_version")
+        is_initial = is_conditional and "desired" in given and document.is_unknown("desired")
         response.changes.CopyFrom(edit.apply(document))
         if row is not None:
             document.set_row_version(row.version)
+        else:
+            erased = intents.erased(given, replace, request.replace_paths)
+            document.note_intents(erased, is_initial=is_initial)
         if rules and (row is None or given["desired"]):  # a deleted row has none of the required settings
             schema.check(rules, document.values("desired"))
         return response.changes.ByteSize() > 0
@@ -228,7 +243,11 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
     texts, report = {"reported": text}, patches.patch_of(text, "reported") if text else None
 
     def change(document: Document) -> bool:
-        return report is not None and document.patch("reported", report, replace=request.replace)
+        if report is None:
+            return False
+        has_changed = document.patch("reported", report, replace=request.replace)
+        document.note_intents(intents.erased({"reported": report}, request.replace))
+        return has_changed
 
     content = f"{texts} {request.replace} None" if text and request.request_id else ""
     try:
@@ -267,6 +286,7 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
         elif (last := await deleted_version(store, request.device)) != request.document.version:
             document.count_from(last + 1)  # with the same version, the deleted document comes back
         imported.apply(document)
+        document.note_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
         if request.request_id:
             document.record.receipts.append(receipt)
         if request.dry_run or await write_document(store, document):
@@ -315,6 +335,11 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
         )
         if await unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
+    is_conditional = request.created_ms or request.HasField("if_revision") or request.HasField("if_version")
+    if store.home.is_stored and not is_conditional:  # a device that is not cached may still have a row
+        removal = cache.Delete(removes=True, leaves_tombstone=True)
+        result = await store.ask(cache.Operation(key=request.device.encode(), delete=removal))
+        return pb.DevicesDeleteResponse(deleted=bool(result.deleted))
     return pb.DevicesDeleteResponse()
 
 

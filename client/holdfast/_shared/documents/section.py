@@ -138,6 +138,10 @@ class Section:
             for path, index in patches.fields(self._tree).items()
         }
 
+    def deletions(self) -> dict[Path, int]:
+        """The revisions of the recently deleted fields that are still missing."""
+        return {path: self._revisions[at] for path, at in self._deleted.items() if self._missing_part(path)}
+
     def changes_since(self, revision: int) -> Json | None:
         """The patch from an earlier revision to this one. None: that revision is not known."""
         if revision not in self._trail:

@@ -1,0 +1,53 @@
+"""Records what a write means for a database row, where the document's fields cannot show it.
+
+A row may have settings that its document lacks. Deleting one of them changes no field, and a replacement
+looks like a patch. See docs/design/write-behind.md#devices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from holdfast._shared.documents import patches
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+BYTES_MAX: Final = 16 << 10
+"""Of the erased paths. Beyond it, the oldest are forgotten."""
+
+
+def complete(intents: DeviceRecord.Intents, key_revision: int, *, is_copy: bool) -> None:
+    """Gives the key's revision to the latest entries, which have none. Those of a copy are foreign."""
+    for erasure in intents.erasures:
+        if is_copy or not erasure.revision:
+            erasure.revision = key_revision
+    if is_copy:
+        intents.ClearField("initial_revision")
+    elif intents.HasField("initial_revision") and not intents.initial_revision:
+        intents.initial_revision = key_revision
+
+
+def erased(
+    given: Mapping[str, patches.Json], replace: bool, replace_paths: Sequence[str] = ()
+) -> Iterator[str]:
+    """The pointers that the patches of these sections delete or replace."""
+    yield from (f"/{path}" for path in (given if replace else replace_paths))
+    if not replace:
+        yield from (patches.pointer(at) for at, value in patches.fields(dict(given)).items() if value is None)
+
+
+def note(intents: DeviceRecord.Intents, paths: Sequence[str], *, has_changed: bool) -> bool:
+    """Returns whether it has recorded them. A write that only repeats earlier ones is no news."""
+    known = {each.path: each.revision for each in intents.erasures}
+    if not paths or (not has_changed and known.keys() >= set(paths)):
+        return False
+    for path in paths:
+        known.pop(path, None)
+        known[path] = 0
+    del intents.erasures[:]
+    size = sum(map(len, known))
+    for path, revision in known.items():
+        if size <= BYTES_MAX:
+            intents.erasures.add(path=path, revision=revision)
+        size -= len(path)
+    return True
