@@ -178,7 +178,7 @@ READER_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.queues.counting",
-                "counts.append(Count(queue, step.key, start))",
+                "counts.append(Count(queue, step.key, start, 0, premise))",
                 "counts.extend(())",
             ),
         ),

@@ -83,7 +83,7 @@ class Marked(World):
         self.unconfirmed.append((Confirm(DATABASE.id, page.revision, is_retry, refusals), page))
 
     def stores(self, change):
-        key, (removed_at, counted_from, counted_at, _) = change.key, change.marks or (0, 0, 0, False)
+        key, (removed_at, counted_from, counted_at, *_) = change.key, change.marks or (0, 0, 0, False)
         number, inserted = self.rows.get(key, (None, 0))
         value, expected = change.value and int(change.value), self.history[key, change.revision]
         if counted_at and (key, counted_at) not in self.applied and number not in (None, counted_from):

@@ -50,7 +50,7 @@ class MarkedTable(Table):
     """A database that demands a mark wherever a write alone would leave a wrong row."""
 
     def _store_change(self, change: QueuedChange) -> None:
-        key, (removed_at, _, counted_at, _) = change.key, change.marks or (0, 0, 0, False)
+        key, (removed_at, _, counted_at, *_) = change.key, change.marks or (0, 0, 0, False)
         stored_at, value = self.row(key)
         skipped = [each for each in self.expected[key] if stored_at < each[0] <= change.revision]
         removals = [revision for revision, each in skipped if each is None]

@@ -42,12 +42,16 @@ INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
 
 class Sum(NamedTuple):
-    """The operands of an Increment: the summand, the value of an absent key, the bounds of the sum."""
+    """The operands of an Increment: the summand, the value of an absent key, the bounds of the sum.
+
+    settles: see holdfast.v1.Increment.
+    """
 
     by: int
     initial: int
     minimum: int
     maximum: int
+    settles: int = 0
 
 
 class Compare(NamedTuple):

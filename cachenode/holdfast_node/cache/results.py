@@ -29,8 +29,12 @@ class Page(NamedTuple):
     is_count: bool = False
 
 
+ANY_NUMBER, SAME_NUMBER, NO_ROW = range(3)
+"""A premise: what the writes from `counted_at` on need to find in the database."""
+
+
 class QueuedChange(NamedTuple):
-    """As holdfast.v1.Change. marks: removed_at, counted_from, counted_at and hides_write."""
+    """As holdfast.v1.Change. marks: the first six fields of `Marks` in queues/marks.py."""
 
     kind: int
     key: bytes
@@ -39,7 +43,7 @@ class QueuedChange(NamedTuple):
     ttl_ms: int = 0
     copied: bool = False
     refusal: str = ""
-    marks: tuple[int, int, int, bool] | None = None
+    marks: tuple[int, int, int, bool, int, int] | None = None
 
 
 class QueueFigures(NamedTuple):

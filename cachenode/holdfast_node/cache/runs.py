@@ -16,7 +16,7 @@ from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.operations import idempotent_check
 from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, PUT, Columns, Op
-from holdfast_node.cache.queues import consuming
+from holdfast_node.cache.queues import consuming, counting
 from holdfast_node.cache.results import ManyResults, OpResult
 from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, with_ttl_checks
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
@@ -116,6 +116,8 @@ def _write(space: Content, op: Op) -> OpResult:
         return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
     if op.meaning and space.mirrored.promoted_revision:
         mirror_steps.note_removals(space, op)
+    if op.sum and op.sum.settles and not counting.may_settle(space, op.key, op.sum.settles):
+        return counting.NOT_COUNTING
     return consuming.write(space, op) if space.queues else operations.write(space, op)
 
 

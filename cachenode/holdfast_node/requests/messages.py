@@ -23,7 +23,7 @@ from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
-from holdfast_node.cache.results import ChangePage, OpResult
+from holdfast_node.cache.results import NO_ROW, SAME_NUMBER, ChangePage, OpResult
 from holdfast_node.requests.field_count import TooManyFieldsError, parse, varint_at
 
 _SEQUENCE_TAG = 0x08
@@ -208,7 +208,8 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
     for kind, place, value, revision, ttl_ms, is_copied, refusal, marks in page.changes:
         key = place if units is None else units.key_at(place)
         if ttl_ms or is_copied or refusal or marks:
-            removed_at, counted_from, counted_at, hides_write = marks or (0, 0, 0, False)
+            removed_at, counted_from, counted_at, hides_write, premise, changed_at = marks or (0,) * 6
+            inserted_at, counted_at = (counted_at, 0) if premise == NO_ROW else (0, counted_at)
             add(
                 kind=kind,
                 key=key,
@@ -220,7 +221,10 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
                 removed_at=removed_at,
                 counted_from=counted_from if counted_at else None,
                 counted_at=counted_at,
-                hides_write=hides_write,
+                hides_write=bool(hides_write),
+                inserted_at=inserted_at,
+                bounded=premise == SAME_NUMBER,
+                changed_at=changed_at,
             )
         else:  # each field takes its time
             add(kind=kind, key=key, value=value, revision=revision)

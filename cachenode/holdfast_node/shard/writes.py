@@ -60,6 +60,7 @@ from holdfast_node.feature_levels import (
     QUEUES_LEVEL,
     READERS_LEVEL,
     TOMBSTONES_LEVEL,
+    UNCACHED_ROWS_LEVEL,
 )
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
@@ -148,6 +149,8 @@ class Write:
         """As `level`, but it also looks at each operation."""
         if any(op.leaves_tombstone for op in self.ops):
             return TOMBSTONES_LEVEL
+        if any(op.sum and op.sum.settles for op in self.ops):
+            return UNCACHED_ROWS_LEVEL
         if self.session.startswith(IDEMPOTENT):
             return IDEMPOTENCY_LEVEL
         if any(isinstance(each := op.feature, Confirm) and (each.reader or each.discards) for op in self.ops):

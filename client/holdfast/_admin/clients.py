@@ -21,7 +21,7 @@ from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.types import Level
-from holdfast.v1.cache_pb2 import CompareAndSet
+from holdfast.v1.cache_pb2 import CompareAndSet, Increment
 
 MAP_POLL_S: Final = 0.1
 
@@ -140,6 +140,11 @@ async def put_rows(client: Client, rows: Sequence[tuple[bytes, tuple[bytes, int]
 def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[wire.Result]:
     """As the client's method, with all fields of the message. Raises ConditionFailedError."""
     return client._write(key, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None)
+
+
+def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:
+    """As the client's method, with all fields of the message. Raises ConditionFailedError."""
+    return client._write(key, wire._kind(wire.TAG_INCREMENT, summand.SerializeToString()), None)
 
 
 def call_devices(client: Client, request: Any, timeout_s: float | None = None) -> Awaitable[Any]:

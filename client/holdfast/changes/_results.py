@@ -85,6 +85,10 @@ class Change(NamedTuple):
             which the row need not have. Store it only if there is no row, or the row has that number.
         counted_at: the revision of the first of these increments.
         hides_write: the removal, or that of `removed_at`, may have replaced a write that was not applied.
+        inserted_at: for a consumer that stores: the revision of a write that required the key to be absent,
+            on which the value rests. Do not overwrite an existing row. 0: there is none.
+        bounded: an increment since `counted_at` had a bound, so do not add them to another number.
+        changed_at: of a device document: only its fields from this revision on are new. 0: all are.
     """
 
     kind: EventKind
@@ -98,6 +102,9 @@ class Change(NamedTuple):
     counted_from: int | None = None
     counted_at: int = 0
     hides_write: bool = False
+    inserted_at: int = 0
+    bounded: bool = False
+    changed_at: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +182,9 @@ def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: f
                 each.counted_from if (counted_at := each.counted_at) else None,
                 counted_at,
                 each.hides_write,
+                each.inserted_at,
+                each.bounded,
+                each.changed_at,
             ),
         )
         for each in response.changes

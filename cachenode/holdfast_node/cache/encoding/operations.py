@@ -319,7 +319,8 @@ def _increment(prefix: str, part: pb.Increment) -> tuple[Sum, int]:
     maximum = part.maximum if part.HasField("maximum") else INT64_MAX
     if minimum > maximum:
         raise DecodeError(prefix + "minimum", "is above maximum")
-    return Sum(part.by, part.initial, minimum, maximum), checked_ttl(prefix + "ttl_ms", part.ttl_ms)
+    summand = Sum(part.by, part.initial, minimum, maximum, part.settles)
+    return summand, checked_ttl(prefix + "ttl_ms", part.ttl_ms)
 
 
 def _decode_touch(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
@@ -496,6 +497,8 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous, meaning=meaning)
     if kind == "increment":
         summand, ttl_ms = _increment(field + ".increment.", step.increment)
+        if summand.settles:
+            raise DecodeError(field + ".increment.settles", "is not allowed in a transaction")
         return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand, meaning=CACHED * step.increment.cached)
     if kind == "touch":
         return Op(0, TOUCH, key, ttl_ms=_touch(field + ".touch.", step.touch))

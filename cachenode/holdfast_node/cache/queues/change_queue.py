@@ -27,9 +27,10 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, islice
 from operator import add
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.consumers import DISCARDED
+from holdfast._shared.documents.document import DEFLATED, PLAIN
 from holdfast._shared.retry import NOT_YET
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -42,15 +43,15 @@ from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.leases import Leases
 from holdfast_node.cache.queues.lost import LostWrites
-from holdfast_node.cache.queues.marks import ASIDE_MARKS, Marks
+from holdfast_node.cache.queues.marks import ALL_FIELDS, ASIDE_MARKS, LATER_MARKS, Marks
 from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
-from holdfast_node.feature_levels import MARKS_LEVEL
+from holdfast_node.feature_levels import MARKS_LEVEL, UNCACHED_ROWS_LEVEL
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
 _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
 # After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
-# the length of the reason. Then the reason and the value follow. With this bit, marks come before them.
-_MARKED: Final = 0x20
+# the length of the reason. Then the reason and the value follow. With these bits, marks come before them.
+_MARKED, _MARKED_LATER = 0x20, 0x10
 _ASIDE: Final = struct.Struct("<Q?H")
 _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
@@ -274,6 +275,7 @@ class ChangeQueue:
         self._note_arrival(stamp_ms, revision)
         if consumer.stores and level >= MARKS_LEVEL:
             self._inherit_marks([change[1] for change in changes], revision)
+            self._mark_documents(changes if level >= UNCACHED_ROWS_LEVEL else ())
         if consumer.stores or all(change[0] == PUT for change in changes):
             self.records.set_all({change[1]: change[3] for change in changes})  # type: ignore[misc]  # no None
         else:
@@ -294,14 +296,26 @@ class ChangeQueue:
             self._set_marks(key, Marks(hides_write=hides_write))
             self._replace_refused((key,), revision)
 
-    def mark_count(self, key: bytes, start: int, revision: int) -> None:
-        """The key's queued write comes from increments that began at this number and revision."""
-        self._set_marks(key, Marks.of(self.marks.get(key))._replace(counted_from=start, counted_at=revision))
+    def mark_count(self, key: bytes, start: int, revision: int, premise: int) -> None:
+        """The key's queued write comes from writes that began at this number and revision."""
+        marks = Marks.of(self.marks.get(key))
+        self._set_marks(key, marks._replace(counted_from=start, counted_at=revision, premise=premise))
+
+    def _mark_documents(self, writes: Sequence[Change]) -> None:
+        """Notes the first unconfirmed write of each device. Call it before the writes are queued."""
+        for write in writes:
+            if (record := write[3]) and record.startswith((PLAIN, DEFLATED), HEADER_BYTES):
+                marks = Marks.of(self.marks.get(key := write[1]))
+                if not marks.changed_at:
+                    has_unmarked = self.records.get(key) or self.refused.get(key)
+                    if not marks.back_at and (aside := self.refused.get(key)):
+                        marks = marks._replace(aside_at=HEADER.unpack_from(aside)[1], back_at=write[2])
+                    self._set_marks(key, marks._replace(changed_at=ALL_FIELDS if has_unmarked else write[2]))
 
     def _inherit_marks(self, keys: list[bytes], revision: int) -> None:
         """Writes are about to replace the changes of these keys. They count as puts until `mark_count`."""
         for key, record in _found(self.marks, keys):
-            self._set_marks(key, Marks.of(record)._replace(counted_from=0, counted_at=0))
+            self._set_marks(key, Marks.of(record).without_count())
         for key, record in _found(self.records, keys):
             if record[0] & _GONE:
                 self._set_marks(
@@ -309,10 +323,11 @@ class ChangeQueue:
                 )
         for key, record in _found(self.refused, keys):
             change = _refused_change_of(key, record, 0)
-            removed_at = change.revision if change.kind == DELETED else (change.marks or Marks())[0]
+            marks = Marks.of_change(change).without_count()
+            removed_at = change.revision if change.kind == DELETED else marks.removed_at
             if removed_at or change.marks:
-                aside_at = HEADER.unpack_from(record)[1]
-                self._set_marks(key, Marks(removed_at, 0, 0, removed_at > 0, aside_at, revision))
+                marks = marks._replace(removed_at=removed_at, hides_write=removed_at > 0)
+                self._set_marks(key, marks._replace(aside_at=HEADER.unpack_from(record)[1], back_at=revision))
 
     def _set_marks(self, key: bytes, marks: Marks) -> None:
         if any(marks):
@@ -373,18 +388,24 @@ class ChangeQueue:
         found = dict(zip(*keys.first_items(*span, visits + 1), strict=True)) | queued
         visited = sorted(found)
         places = list(filter(self.consumer.wants, visited[:visits]))
-        if marked := {key for key, record in _found(self.refused, places) if record[0] & _MARKED}:
+        if marked := {key for key, _ in _found(self.refused, places) if self._has_lasting_marks(key)}:
             places = [place for place in places if place not in marked]  # their copies would lack the marks
         records = [found[place] for place in places]
         length = _page_length(places, records, limit)
         changes = tuple(
-            each if each.key in queued else _new(QueuedChange, (*each[:5], True, "", None))
+            Marks.of_change(each)._replace(changed_at=0).on(each)
+            if each.key in queued
+            else _new(QueuedChange, (*each[:5], True, "", None))
             for each in self._marked(_changes_of(places[:length], records[:length], stamp_ms))
         )
         if left := places[length:] or visited[visits:]:
             middle = keys.middle(left[0], span.end)
             return ChangePage(changes, KeyRange(span.start, left[0]), revision, True, middle)
         return ChangePage(changes, span, revision, True)
+
+    def _has_lasting_marks(self, key: bytes) -> bool:
+        """Whether the key's change has marks that matter even in a copy."""
+        return any(Marks.of_change(self.change_of(key))._replace(changed_at=0))
 
     def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
         """As `take`, for the changes that are set aside."""
@@ -419,8 +440,10 @@ class ChangeQueue:
         count = 0
         for key, reason in refusals.items():
             record = self.records.get(key)
-            is_copied = record is None
-            if is_copied and self.consumer.wants(key) and not any(key in span for span in self.copied):
+            is_copied, is_in_copy = record is None, not any(key in span for span in self.copied)
+            if is_in_copy and (marks := Marks.of(self.marks.get(key))).changed_at:
+                self._set_marks(key, marks._replace(changed_at=ALL_FIELDS))
+            if is_copied and is_in_copy and self.consumer.wants(key):
                 record = keys.get(key) if self.refused.get(key) is None else None
             if record is not None and HEADER.unpack_from(record)[1] <= page_revision:
                 change = Marks.of(self.marks.remove(key)).on(_change_of(key, record, 0))
@@ -442,10 +465,11 @@ class ChangeQueue:
 
     def _keep_refused(self, change: QueuedChange, record: bytes, reason: str, revision: int) -> None:
         first, _, deadline_ms = HEADER.unpack_from(record)
-        text = reason.encode()
+        text, later = reason.encode(), Marks.of_change(change).later_bytes()
+        first |= _MARKED_LATER if later else 0
         head = HEADER.pack(first | _MARKED if change.marks else first, revision, deadline_ms)
         head += _ASIDE.pack(change.revision, change.copied, len(text))
-        marks = ASIDE_MARKS.pack(*change.marks) if change.marks else b""
+        marks = ASIDE_MARKS.pack(*change.marks[:4]) + later if change.marks else b""
         self.refused.set(change.key, head + marks + text + (change.value or b""))
 
     def confirm(
@@ -602,13 +626,14 @@ def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
 
 def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
     revision, is_copied, reason_bytes = _ASIDE.unpack_from(record, HEADER_BYTES)
-    rest, marks = record[HEADER_BYTES + _ASIDE.size :], None
+    rest, marks = record[HEADER_BYTES + _ASIDE.size :], list[Any]()
     if record[0] & _MARKED:
-        rest, marks = rest[ASIDE_MARKS.size :], ASIDE_MARKS.unpack_from(rest)
+        rest, marks = rest[ASIDE_MARKS.size :], [*ASIDE_MARKS.unpack_from(rest)]
+    if record[0] & _MARKED_LATER:
+        rest, marks = rest[LATER_MARKS.size :], [*marks, *LATER_MARKS.unpack_from(rest)]
     change = _change_of(key, record[:HEADER_BYTES] + rest[reason_bytes:], stamp_ms)
-    return change._replace(
-        revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode(), marks=marks
-    )
+    change = change._replace(revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode())
+    return Marks(*marks).on(change)
 
 
 def _united(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:

@@ -36,11 +36,11 @@ from holdfast_node.cache.op import (
     Take,
 )
 from holdfast_node.cache.policy import Consumer
-from holdfast_node.cache.queues import counting
+from holdfast_node.cache.queues import absences, counting
 from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit, QueuedKeyspace
 from holdfast_node.cache.queues.leases import LEASES_MAX, Lease
 from holdfast_node.cache.results import ChangePage, OpResult
-from holdfast_node.feature_levels import MARKS_LEVEL
+from holdfast_node.feature_levels import MARKS_LEVEL, UNCACHED_ROWS_LEVEL
 from holdfast_node.limits import SCAN_BYTES_MAX
 
 FULL_RETRY_MS: Final = 1000
@@ -117,6 +117,8 @@ def write(space: QueuedKeyspace, op: Op) -> OpResult:
         and not (op.meaning or counting.is_plain(space, op.key))
     ):
         return _write_with_checks(space, op)
+    if space.level >= UNCACHED_ROWS_LEVEL and not op.meaning and absences.may_concern(space, op):
+        return _write_with_checks(space, op)
     if not (op.meaning or space.has_full_queue or op.txn):
         return operations.write(space, op)
     if op.meaning == CACHED and not (space.has_full_queue or op.txn):
@@ -128,12 +130,11 @@ def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
     operations.expire_named(space, op)  # or the conditions would be judged by keys that are about to go
     space.queue_changes()
     steps = operations.expected_steps(space, op)
-    for queue in space.queues.values():
-        if queue.consumer.stores and (refusal := _hidden_write(queue.consumer, steps)):
-            return refusal
-        for step in steps:
-            if queue.consumer.wants(step.key) and (refusal := _refusal(space, queue, step)):
-                return refusal
+    if refusal := _first_refusal(space, steps):
+        return refusal
+    inserts = absences.inserts(space, op, steps) if space.level >= UNCACHED_ROWS_LEVEL else []
+    if isinstance(inserts, OpResult):
+        return inserts
     prepared = counting.prepared(space, op, steps) if space.level >= MARKS_LEVEL else (op, [])
     if isinstance(prepared, OpResult):
         return prepared
@@ -145,11 +146,21 @@ def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
         else:
             steps = (op,)
         result = _queue_by_meaning(space, steps, result, has_revision=result.revision > revision)
-    if counts and not result.error:
+    if (counts or inserts) and not result.error:
         space.queue_changes()
-        for each in counts:
-            each.queue.mark_count(each.key, each.start, each.revision or result.revision)
+        for each in counts + inserts:
+            each.queue.mark_count(each.key, each.start, each.revision or result.revision, each.premise)
     return result
+
+
+def _first_refusal(space: QueuedKeyspace, steps: tuple[Op, ...]) -> OpResult | None:
+    for queue in space.queues.values():
+        if queue.consumer.stores and (refusal := _hidden_write(queue.consumer, steps)):
+            return refusal
+        for step in steps:
+            if queue.consumer.wants(step.key) and (refusal := _refusal(space, queue, step)):
+                return refusal
+    return None
 
 
 def _fill(space: QueuedKeyspace, op: Op) -> OpResult | None:

@@ -14,15 +14,19 @@ from holdfast.errors import Reason
 from msgspec.structs import replace
 
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
-from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, REMOVAL, TOUCH, Op
+from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, INT64_MAX, INT64_MIN, REMOVAL, TOUCH, Op
 from holdfast_node.cache.operations import integer_of
 from holdfast_node.cache.queues.change_queue import ChangeQueue, QueuedKeyspace
-from holdfast_node.cache.results import OpResult, QueuedChange
-from holdfast_node.feature_levels import REFUSED_COUNTS_LEVEL
+from holdfast_node.cache.queues.marks import Marks
+from holdfast_node.cache.results import ANY_NUMBER, SAME_NUMBER, OpResult, QueuedChange
+from holdfast_node.feature_levels import REFUSED_COUNTS_LEVEL, UNCACHED_ROWS_LEVEL
 
 _NO_NUMBER: Final = OpResult(
     int(Reason.WRONG_TYPE),
     message="the key's value, which waits for a consumer, is not the decimal text of an int64",
+)
+NOT_COUNTING: Final = OpResult(
+    int(Reason.CONDITION_FAILED), message="the key's queued change lacks this mark", field="increment.settles"
 )
 
 
@@ -33,6 +37,7 @@ class Count(NamedTuple):
     key: bytes
     start: int
     revision: int = 0
+    premise: int = ANY_NUMBER
 
 
 def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
@@ -58,21 +63,41 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         changed[at] = replace(step, sum=step.sum._replace(initial=start))
         if any(later.key == step.key and later.kind not in (INCREMENT, GET, TOUCH) for later in steps[at:]):
             continue
+        if step.sum.settles:  # the sum needs no mark
+            continue
+        is_bounded = any(later.key == step.key and _is_bounded(later) for later in steps[at:])
+        premise = SAME_NUMBER if is_bounded and space.level >= UNCACHED_ROWS_LEVEL else ANY_NUMBER
         for queue, change in pending.items():
-            if change and change.marks and change.marks[2]:
-                counts.append(Count(queue, step.key, *change.marks[1:3]))
+            if (marks := Marks.of_change(change)).counted_at:
+                strictest = max(premise, marks.premise)
+                counts.append(Count(queue, step.key, marks.counted_from, marks.counted_at, strictest))
                 continue
             if change:
                 is_doubtful = _is_doubtful(queue, change, space.level)
             else:
                 is_doubtful = record is None or queue.doubts(step.key, record)
             if is_doubtful:
-                counts.append(Count(queue, step.key, start))
+                counts.append(Count(queue, step.key, start, 0, premise))
     if op.txn is None or not steps:
         return changed[0] if changed else op, counts
     taken = tuple(changed)
     txn = op.txn._replace(then=taken) if steps is op.txn.then else op.txn._replace(otherwise=taken)
     return replace(op, txn=txn), counts
+
+
+def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
+    """Whether the key still lacks the number of its row. So that number is added only once."""
+    if space.queues:
+        space.queue_changes()
+    found = (Marks.of_change(queue.change_of(key)) for queue in space.storing(key))
+    return any((marks.counted_at, marks.premise) == (counted_at, ANY_NUMBER) for marks in found)
+
+
+def _is_bounded(step: Op) -> bool:
+    """Whether it moves towards a bound, which the row's number may already have reached."""
+    if (summand := step.sum) is None or not summand.by:
+        return False
+    return summand.maximum < INT64_MAX if summand.by > 0 else summand.minimum > INT64_MIN
 
 
 def _is_doubtful(queue: ChangeQueue, change: QueuedChange, level: int) -> bool:

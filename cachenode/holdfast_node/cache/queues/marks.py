@@ -10,17 +10,22 @@ import struct
 from typing import Final, NamedTuple
 
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
-from holdfast_node.cache.results import QueuedChange
+from holdfast_node.cache.results import ANY_NUMBER, QueuedChange
 
 ASIDE_MARKS: Final = struct.Struct("<QqQ?")
 """The first four fields, in the record of a change that is set aside."""
+LATER_MARKS: Final = struct.Struct("<BQ")
+"""The two fields of feature level 7. They follow the others only if one of them is set."""
+ALL_FIELDS: Final = 1
+"""As `changed_at`: the consumer may have seen nothing of the document."""
 _RECORD: Final = struct.Struct("<QQqQ?")
 
 
 class Marks(NamedTuple):
-    """The first four fields are those of holdfast.v1.Change.
+    """Most fields are those of holdfast.v1.Change.
 
     Attributes:
+        premise: of the writes from `counted_at` on. With NO_ROW, that is the message's `inserted_at`.
         aside_at, back_at: between these revisions the key was set aside, so normal pages have skipped it.
     """
 
@@ -28,6 +33,8 @@ class Marks(NamedTuple):
     counted_from: int = 0
     counted_at: int = 0
     hides_write: bool = False
+    premise: int = ANY_NUMBER
+    changed_at: int = 0
     aside_at: int = 0
     back_at: int = 0
 
@@ -35,18 +42,26 @@ class Marks(NamedTuple):
     def of(record: bytes | None) -> Marks:
         if record is None:
             return Marks()
-        aside_at, removed_at, counted_from, counted_at, hides_write = _RECORD.unpack_from(
-            record, HEADER_BYTES
-        )
-        return Marks(
-            removed_at, counted_from, counted_at, hides_write, aside_at, HEADER.unpack_from(record)[1]
-        )
+        aside_at, *first = _RECORD.unpack_from(record, HEADER_BYTES)
+        rest = record[HEADER_BYTES + _RECORD.size :]
+        later = LATER_MARKS.unpack(rest) if rest else (ANY_NUMBER, 0)
+        return Marks._make((*first, *later, aside_at, HEADER.unpack_from(record)[1]))
+
+    @staticmethod
+    def of_change(change: QueuedChange | None) -> Marks:
+        return Marks(*change.marks) if change and change.marks else Marks()
 
     def record(self) -> bytes:
-        return HEADER.pack(0, self.back_at, 0) + _RECORD.pack(self.aside_at, *self[:4])
+        return HEADER.pack(0, self.back_at, 0) + _RECORD.pack(self.aside_at, *self[:4]) + self.later_bytes()
+
+    def later_bytes(self) -> bytes:
+        return LATER_MARKS.pack(self.premise, self.changed_at) if self.premise or self.changed_at else b""
 
     def on(self, change: QueuedChange) -> QueuedChange:
-        return change._replace(marks=self[:4]) if any(self[:4]) else change
+        return change._replace(marks=self[:6] if any(self[:6]) else None)
+
+    def without_count(self) -> Marks:
+        return self._replace(counted_from=0, counted_at=0, premise=ANY_NUMBER)
 
     def after_page(self, revision: int, *, is_set_aside: bool) -> Marks:
         """What is left when the consumer has applied a page of the key's range."""
@@ -54,4 +69,6 @@ class Marks(NamedTuple):
         if not had_key:
             return self
         left = self._replace(removed_at=0, hides_write=False) if 0 < self.removed_at <= revision else self
-        return left if self.counted_at > revision else left._replace(counted_from=0, counted_at=0)
+        if 0 < self.changed_at <= revision:
+            left = left._replace(changed_at=revision + 1)
+        return left if self.counted_at > revision else left.without_count()

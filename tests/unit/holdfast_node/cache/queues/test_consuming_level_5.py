@@ -103,7 +103,9 @@ def test_a_page_of_refused_changes_ends_its_marks_unless_it_is_discarded(state, 
     apply(state, operation("increment", b"n", by=1))
     confirm(state, revision=page, refused=True, discard=discard)
 
-    assert [each.marks for each in take(state).changes.changes] == [(0, 0, 1, False) if discard else None]
+    assert [each.marks for each in take(state).changes.changes] == [
+        (0, 0, 1, False, 0, 0) if discard else None
+    ]
 
 
 def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
@@ -118,7 +120,7 @@ def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
     assert not state.queues[JOB.id].discarded.key_count
     assert state.has_missed(JOB.name, b"b", revision)
     apply(state, operation("increment", b"a", by=1))
-    assert take(state).changes.changes[0].marks == (0, 5, state.revision, False)
+    assert take(state).changes.changes[0].marks == (0, 5, state.revision, False, 0, 0)
     assert state.has_missed(JOB.name, b"absent", 0)
 
 
@@ -133,7 +135,7 @@ def test_an_increment_trusts_no_key_that_is_older_than_the_queue(ttl_ms, is_copi
         confirm(state, revision=state.revision)
     apply(state, operation("increment", b"n", by=1))
 
-    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False)
+    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False, 0, 0)
 
 
 def test_an_increment_trusts_no_change_from_before_a_recovery(state):
@@ -141,7 +143,7 @@ def test_an_increment_trusts_no_change_from_before_a_recovery(state):
     state.queues[JOB.id].first_revision = put(state, b"n", b"3").revision
     apply(state, operation("increment", b"n", by=1))
 
-    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False)
+    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False, 0, 0)
 
 
 @pytest.mark.parametrize(
@@ -154,7 +156,9 @@ def test_an_increment_trusts_no_refused_write(state, level, reason, is_marked):
     confirm(state, revision=state.revision, refusals=[{"key": b"n", "reason": reason}])
     apply(state, operation("increment", b"n", by=1))
 
-    assert take(state).changes.changes[0].marks == ((0, 3, state.revision, False) if is_marked else None)
+    assert take(state).changes.changes[0].marks == (
+        (0, 3, state.revision, False, 0, 0) if is_marked else None
+    )
 
 
 def test_a_merge_makes_no_older_key_trusted():
@@ -179,7 +183,7 @@ def test_a_removal_says_whether_it_has_replaced_a_write(state, hides):
     confirm(state, revision=removed_at - 1)
     put(state := copy_of(state), b"k", b"2")
 
-    assert take(state).changes.changes[0].marks == (removed_at, 0, 0, hides)
+    assert take(state).changes.changes[0].marks == (removed_at, 0, 0, hides, 0, 0)
 
 
 def with_consumers(state, *consumers):
