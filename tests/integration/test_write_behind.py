@@ -13,9 +13,12 @@ import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast import HoldfastError, Reason, Step
+from holdfast._admin.clients import call_devices
 from holdfast._admin.jobs import Jobs
+from holdfast.changes import Change
 from holdfast.patterns import BlockingCached, NotStoredError
 from holdfast.patterns._caching import caching
+from holdfast.v1.devices_pb2 import DevicesDeleteRequest
 from holdfast_cli.app import root
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run, StoppedError
@@ -126,6 +129,33 @@ def test_devices_have_rows_until_they_are_deleted(site):
         client.changes.wait("gone")
     assert site.sql("SELECT name, desired, fw FROM fleet") == [("lamp", '{"on":true}', "1.2")]
     assert site.run("write-behind refused fleet") == []
+
+
+def test_a_device_changes_only_what_was_written_in_its_row(site: Site) -> None:
+    """None of these devices is cached at first."""
+    site.sql("CREATE TABLE known (name TEXT PRIMARY KEY, a INT, b INT)")
+    names = ["deleted", "emptied", "evicted", "reported", "synced"]
+    site.sql("INSERT INTO known VALUES " + ", ".join(f"('{name}', 1, 1)" for name in names))
+    site.run("namespace create known --eviction noevict")
+    site.run("write-behind create known -n known --devices --table known --column a=desired.a,b=desired.b")
+
+    async def act() -> None:
+        async with holdfast.connect(site.cluster.endpoints, namespace="known", timeout_s=60) as client:
+            await client.devices.update("reported", {"a": 2})
+            await client.changes.wait("reported")
+            site.sql("UPDATE known SET a = 3 WHERE name = 'reported'")
+            await client.devices.sync("reported", reported={"heat": 20})
+            await client.devices.sync("synced")
+            await client.devices.update("emptied", {"a": None})
+            await call_devices(client, DevicesDeleteRequest(device="deleted"))
+            await client.devices.update("evicted", {"a": 2})
+            await client.delete("evicted")
+            await client.devices.sync("evicted")
+            await asyncio.gather(*map(client.changes.wait, names))
+
+    asyncio.run(act())
+    rows = [("emptied", None, 1), ("evicted", 2, 1), ("reported", 3, 1), ("synced", 1, 1)]
+    assert site.sql("SELECT * FROM known ORDER BY name") == rows
 
 
 def test_refused_writes_are_listed_tried_again_and_discarded(site):
@@ -441,7 +471,7 @@ def test_a_removal_waits_for_a_job_that_has_never_run_or_is_of_another_cluster(s
 
 
 def test_a_counter_that_the_cache_has_lost_is_added_to_its_row(site):
-    """And the key gets the sum, from which the next increment continues."""
+    """And the key gets the sum, from which the next increment continues. A condition is refused."""
     with site.client("likes") as client:
         site.run("write-behind create likes -n likes --table likes --value n:integer --create-table")
         stored(client, "k", "500")
@@ -450,6 +480,33 @@ def test_a_counter_that_the_cache_has_lost_is_added_to_its_row(site):
         client.changes.wait("k")
         assert (site.sql("SELECT n FROM likes"), client.get("k").ttl_ms > 0) == ([(502,)], True)
         assert client.increment("k").value == 503
+        site.sql("INSERT INTO likes VALUES ('full', 10), ('taken', 10)")
+        client.increment("full", maximum=10)
+        client.put("taken", "1", if_absent=True)
+        for key, reason in ("full", "started from a number"), ("taken", "it has a row"):
+            with pytest.raises(HoldfastError, match=reason):
+                client.changes.wait(key)
+
+
+def test_a_counter_is_stored_though_an_increment_always_comes_between(site: Site) -> None:
+    site.sql("CREATE TABLE busy (key TEXT PRIMARY KEY, value INT)")
+    site.sql("INSERT INTO busy VALUES ('k', 500)")
+
+    async def act(run: Run) -> None:
+        client, job = run.client, write_behind.WriteBehind(run)
+        add = job._delivery._add_to_counter
+
+        async def increment_and_add(change: Change, number: int) -> bool:
+            await client.increment("k")
+            return await add(change, number)
+
+        job._delivery._add_to_counter = increment_and_add
+        await client.increment("k")
+        async with running(job):
+            await client.changes.wait("k")
+
+    in_this_process(site, "busy", act)
+    assert site.sql("SELECT value FROM busy") == [(502,)]
 
 
 def test_increments_are_added_also_if_their_key_has_left_the_cache_again(site):

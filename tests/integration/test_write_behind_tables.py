@@ -17,9 +17,14 @@ import pydantic
 import pytest
 import sqlalchemy as sql
 from holdfast import EventKind
+from holdfast._shared.documents import methods
+from holdfast._shared.documents.home import Home
+from holdfast._shared.revised import ending_with
 from holdfast.changes import Change
 from holdfast.patterns._values.codec import Codec
+from holdfast.v1.cache_pb2 import Operation, Result
 from holdfast.v1.device_record_pb2 import DeviceRecord
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from holdfast_worker.write_behind import storing
 from holdfast_worker.write_behind.copies import reading
 from holdfast_worker.write_behind.database.dialect import Unusable
@@ -334,6 +339,84 @@ def test_sqlite_changes_no_value_unnoticed(database):
         "BOOLEAN": {"true": "1", '"no"': None},
         "TEXT": {'"007"': "007", "1.10": "1.10"},
     })  # fmt: skip
+
+
+@both
+def test_an_insert_overwrites_no_row_but_its_own(database: Database) -> None:
+    database("CREATE TABLE t (key text PRIMARY KEY, a int, b int)", "INSERT INTO t VALUES ('old', NULL, 7)")
+    worker = database.worker(columns=["a,b"], accepts=())
+    for number in (1, 2):
+        page = {"old": {"b": number}, "new": {"b": number}}
+        assert list(database.store(worker, page, inserted_at=5)) == ["old"]
+    assert database("SELECT key, b FROM t ORDER BY key") == [("new", 2), ("old", 7)]
+
+
+class Device:
+    """The store of one document, whose updates reach the table `t`."""
+
+    now_ms, age_ms, found_tombstone, has_rows, home = 1000, 0, False, True, Home(1, is_stored=True)
+
+    def __init__(self, database: Database) -> None:
+        kind = "text" if database.is_sqlite else "jsonb"
+        database(
+            f"CREATE TABLE t (name text PRIMARY KEY, a int, desired {kind}, heat int)",
+            """INSERT INTO t VALUES ('d', 1, '{"a": 1, "net": {"x": 1, "y": 1}}', NULL)""",
+        )
+        self.worker = database.worker(columns=["a=desired.a,desired,heat=reported.heat"], devices=True)
+        self.database, self.value, self.revision = database, b"", 0
+
+    async def read(self, key: bytes) -> tuple[bytes, int]:
+        return (self.value, self.revision) if key == b"p/d" else (b"", 0)
+
+    peek = read
+
+    async def schema(self) -> str:
+        return ""
+
+    async def ask(self, operation: Operation) -> Result:
+        self.revision += 1
+        self.value = ending_with(operation.compare_and_set.value, self.revision)
+        return Result(revision=self.revision)
+
+    def after(self, *updates: dict[str, object]) -> object:
+        """Stores them as one change. Returns the refusal, or the row if there is one."""
+        first, run = self.revision + 1, self.database.run
+        for fields in updates:
+            run(methods.update(self, DevicesUpdateRequest(device="p/d", **fields)))
+        change = Change(EventKind.PUT, b"p/d", self.value, self.revision, changed_at=first)
+        if refusals := run(self.worker.store([change])):
+            return refusals[b"p/d"].reason
+        assert not self.worker.table.differences
+        for a, desired, heat in self.database("SELECT a, CAST(desired AS text), heat FROM t"):
+            assert reading.likenesses(self.worker.table, [change]) == ["same"]
+            return a, json.loads(desired), heat
+        return None
+
+
+@both
+def test_the_writes_to_a_device_are_merged_into_its_row(database: Database) -> None:
+    after = Device(database).after
+    assert "without settings" in after({"desired": '{"a":5}', "if_revision": 0})
+    assert after({"desired": '{"net":{"x":null}}'}) == (1, {"a": 1, "net": {"y": 1}}, None)
+    assert after({"desired": '{"net":{"z":2}}'}) == (1, {"a": 1, "net": {"y": 1, "z": 2}}, None)
+    inner = {"desired": '{"net":{"z":2}}', "replace_paths": ["desired/net"]}
+    assert after(inner, {"reported": '{"heat":9}'}) == (1, {"a": 1, "net": {"z": 2}}, 9)
+    assert after({"desired": '{"b":1}', "replace": True}) == (None, {"b": 1}, 9)
+    reports = [{"reported": json.dumps({"n": n})} for n in range(20)]  # more than a section remembers
+    assert after({"reported": '{"heat":null}'}, *reports) == (None, {"b": 1}, None)
+    database("DELETE FROM t")
+    assert after({"desired": '{"a":2}'}) == (2, {"a": 2, "b": 1}, None)
+
+
+@sqlite
+def test_settings_that_came_from_a_row_are_not_written_back(database: Database) -> None:
+    after, newer = Device(database).after, {"a": 1, "net": {"x": 1, "y": 1}}
+    assert after({"row": {"version": 1, "desired": '{"a":0}'}}, {"reported": '{"heat":9}'}) == (1, newer, 9)
+    row = {"row": {"version": 2, "desired": '{"a":-1}'}}
+    assert after(row, {"desired": '{"b":2}'}) == (1, newer | {"b": 2}, 9)
+    database("DELETE FROM t")
+    assert after({"reported": '{"heat":8}'}) is None
+    assert after({"row": {"version": 3, "desired": "{}"}}) is None
 
 
 @sqlite

@@ -20,13 +20,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
 import msgspec
-from holdfast._admin.clients import present_shard
+from holdfast._admin.clients import cluster_of, increment, present_shard
 from holdfast._shared import retry
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals
 from holdfast.errors import ConditionFailedError, HoldfastError
 from holdfast.units import EVERYWHERE
+from holdfast.v1.cache_pb2 import Increment
 
 from holdfast_worker.run import Run
 from holdfast_worker.write_behind.copies.comparing import pages_of
@@ -56,6 +57,8 @@ SHARD_READ_S: Final = 1.0
 DIFFERENCES_MAX: Final = 10
 RECOUNT_MS: Final = 10_000
 """A counter that gets the number of its row lives at least so long, or it could expire at each try."""
+SETTLING_LEVEL: Final = 7
+"""The feature level of Increment.settles."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
 
@@ -178,17 +181,28 @@ class Delivery:
         """
         if change.counted_from:  # the key had a number of its own, and either may be right
             return False
-        key, counted, client = change.key, int(change.value or 0), self._client
+        if change.bounded:  # the sum might break the bound
+            return False
         ttl_ms = max(change.ttl_ms, RECOUNT_MS) if change.ttl_ms else None
-        # This brings back a key that has left the cache, from its queued change. After a removal it fails.
-        again = Step.increment(key, 0, initial=counted ^ 1, minimum=counted, maximum=counted, ttl_ms=ttl_ms)
-        total = Step.put(key, str(number + counted), ttl_ms=ttl_ms)
+        fits = max(abs(number), abs(number + int(change.value or 0))) < 1 << 63
         try:
-            if not await client.txn([Compare.revision(key, change.revision)], [total]):
-                await client.txn([Compare.revision(key, 0)], [again])
+            if fits and cluster_of(self._client).feature_level >= SETTLING_LEVEL:
+                summand = Increment(by=number, ttl_ms=ttl_ms or 0, settles=change.counted_at)
+                await increment(self._client, change.key, summand)
+            else:
+                await self._put_sum(change, number, ttl_ms)
         except HoldfastError as problem:
             return isinstance(problem, ConditionFailedError) or retry.may_pass(problem.reason)
         return True
+
+    async def _put_sum(self, change: Change, number: int, ttl_ms: int | None) -> None:
+        """It has no effect if another increment has come first."""
+        key, counted, client = change.key, int(change.value or 0), self._client
+        # This brings back a key that has left the cache, from its queued change. After a removal it fails.
+        again = Step.increment(key, 0, initial=counted ^ 1, minimum=counted, maximum=counted, ttl_ms=ttl_ms)
+        total = Step.put(key, str(number + counted), ttl_ms=ttl_ms)
+        if not await client.txn([Compare.revision(key, change.revision)], [total]):
+            await client.txn([Compare.revision(key, 0)], [again])
 
     async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
         """Records them before the refusal is confirmed, since a later write of the key inherits them."""

@@ -13,7 +13,7 @@ from holdfast.changes import Change
 
 
 class Mark(NamedTuple):
-    """A removal or a series of increments. revision: `Change.removed_at` or `Change.counted_at`."""
+    """A removal, an insert or a series of increments. revision: `removed_at` or `assumed_at`."""
 
     key: bytes
     revision: int
@@ -27,9 +27,14 @@ def removed_at(change: Change) -> int:
     return change.revision if change.value is None else change.removed_at
 
 
+def assumed_at(change: Change) -> int:
+    """The revision of the first write that has assumed something about the row; 0: none has."""
+    return change.counted_at or change.inserted_at
+
+
 def marks_of(changes: Iterable[Change]) -> set[Mark]:
     """Returns the marks of these changes, each both as applied and as refused."""
-    found = {Mark(each.key, at) for each in changes for at in (removed_at(each), each.counted_at) if at}
+    found = {Mark(each.key, at) for each in changes for at in (removed_at(each), assumed_at(each)) if at}
     return found | {mark.refused() for mark in found}
 
 

@@ -15,7 +15,7 @@ from holdfast.changes import Change
 
 from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
 from holdfast_worker.write_behind.database.statements import Row, Verb
-from holdfast_worker.write_behind.marks import Mark, removed_at
+from holdfast_worker.write_behind.marks import Mark, assumed_at, removed_at
 from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
@@ -189,9 +189,7 @@ class Storing:
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.copied or change.refusal or self.copy != "none":
-                    cells = made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0)
-                    row = Row(key, self._verb_of(change), cells, stage)
-                    rows.append(self._counted(row, change) if change.counted_at else row)
+                    rows.append(self._write_of(change, value, stage))
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
@@ -199,9 +197,18 @@ class Storing:
                 refusals[key] = Refusal(f"the value cannot be read: {problem}")
         return sorted(rows, key=lambda row: row.verb != "remove")  # a removal may free a unique value
 
-    def _counted(self, row: Row, change: Change) -> Row:
-        if (mark := Mark(change.key, change.counted_at)) in self.table.marks:
+    def _write_of(self, change: Change, value: bytes, stage: Stage) -> Row:
+        key, verb, made = change.key, self._verb_of(change), self.table.rows
+        if self.table.mapping.devices:
+            return Row(key, verb, made.key_cells(key), stage, device=made.device(change))
+        row = Row(key, verb, made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0), stage)
+        return self._with_premise(row, change) if assumed_at(change) else row
+
+    def _with_premise(self, row: Row, change: Change) -> Row:
+        if (mark := Mark(change.key, assumed_at(change))) in self.table.marks:
             return row
+        if change.inserted_at:
+            return row._replace(before=list(row.cells), mark=mark, is_insert=True)
         if mark.refused() in self.table.marks:
             raise Misfit("it includes an increment that was refused: put the right sum")
         return row._replace(

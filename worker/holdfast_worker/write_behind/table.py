@@ -18,7 +18,7 @@ import sqlalchemy as sql
 from holdfast._shared.jobs.entries import decoded
 
 from holdfast_worker.database_urls import url_of
-from holdfast_worker.write_behind.database import layout, risks
+from holdfast_worker.write_behind.database import layout, merging, risks
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Unusable
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.database.postgresql import Postgresql
@@ -166,11 +166,12 @@ class Table:
             self.position_row.marks = tuple(self.marks)
             self.position_row.advance(connection, has_rows=bool(rows))
             self._check_version(connection)
-            refusals, differences = {}, {}
+            refusals, differences = Refused(), {}
             if rows:
                 blame.enter_context(self._blaming(rows))  # from here to the end of the commit
-                refusals = self._apply(connection, rows)
-                written = [row for row in rows if row.verb in _WRITES and row.key not in refusals]
+                ready, refusals = self._ready(connection, rows)
+                refusals = self._apply(connection, ready, refusals)
+                written = [row for row in ready if row.verb in _WRITES and row.key not in refusals]
                 self._sequences.advance(connection, [row.cells for row in written])
                 differences = self.statements.differences(connection, written)
             if marks := [row.mark for row in rows if row.mark and row.key not in refusals]:
@@ -191,12 +192,20 @@ class Table:
             self._version = version
             self._prepare(connection)
 
-    def _apply(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
-        """Removals come first: they may free a unique value."""
+    def _ready(self, connection: sql.Connection, rows: Sequence[Row]) -> tuple[Sequence[Row], Refused]:
+        """Returns the rows with all their cells, and the refusals that need no statement."""
         refusals = self.neighbours.early(connection, rows)
         suspects = [row for row in rows if row.key in self._suspects] if self._suspects else []
         self._dialect.limit_lock_waits(connection, SUSPECT_LOCK_MS if suspects else ROW_LOCK_MS)
         refusals = {row.key: _LOCKED for row in self.statements.locked(connection, suspects)} | refusals
+        if not self.mapping.devices:
+            return rows, refusals
+        free = [row for row in rows if row.key not in refusals]
+        rows, unfit = merging.merged(connection, self.statements, self.rows, free, locks=True)
+        return rows, refusals | unfit
+
+    def _apply(self, connection: sql.Connection, rows: Sequence[Row], refusals: Refused) -> Refused:
+        """Removals come first: they may free a unique value."""
         refusals |= self.neighbours.orphans(connection, rows)
         verbs = {row.verb for row in rows}
         for verb in (each for each in get_args(Verb) if each in verbs):

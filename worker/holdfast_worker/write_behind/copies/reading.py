@@ -10,6 +10,7 @@ from holdfast._shared.protocol.arguments import key_bytes
 from holdfast.changes import Change
 from holdfast.errors import HoldfastError
 
+from holdfast_worker.write_behind.database import merging
 from holdfast_worker.write_behind.database.dialect import Rejected
 from holdfast_worker.write_behind.database.statements import Row
 from holdfast_worker.write_behind.position import Position
@@ -27,17 +28,19 @@ def position_of(table: Table) -> Position | None:
 
 def likenesses(table: Table, changes: Sequence[Change]) -> list[Likeness]:
     found: dict[bytes, Likeness] = {each.key: "impossible" for each in changes}
-    keys, values = [], {each.key: each.value for each in changes}
-    for key, value in values.items():
+    keys, by_key = [], {each.key: each for each in changes}
+    for key, change in by_key.items():
         with contextlib.suppress(Misfit):
             keys.append(Row(key, "find", table.rows.key_cells(key)))
-            found[key] = "same" if value is None else "missing"
+            found[key] = "same" if change.value is None else "missing"
     rows = []
     for key in _matching(table, keys):
         found[key] = "other"
-        if (value := values[key]) is not None:
+        if (value := by_key[key].value) is not None:
             with contextlib.suppress(Misfit):
-                rows.append(Row(key, "write", table.rows.cells(key, value)))
+                device = table.rows.device(by_key[key]) if table.mapping.devices else None
+                cells = table.rows.key_cells(key) if device else table.rows.cells(key, value)
+                rows.append(Row(key, "write", cells, device=device))
     found.update((key, "same") for key in _matching(table, rows))
     return [found[each.key] for each in changes]
 
@@ -50,8 +53,15 @@ def _matching(table: Table, rows: Sequence[Row]) -> list[bytes]:
         with table.reading() as connection:
             if rows[0].verb == "find":
                 return [row.key for row in table.statements.present(connection, rows)]
-            others = set(table.statements.differing(connection, [row.cells for row in rows]))
-            return [row.key for at, row in enumerate(rows) if at not in others]
+            groups = [(table.statements, list(rows))]
+            if table.mapping.devices:
+                ready, _ = merging.merged(connection, table.statements, table.rows, rows, locks=False)
+                groups = list(table.statements.narrowed(ready))
+            keys = []
+            for statements, group in groups:
+                others = set(statements.differing(connection, [row.cells for row in group]))
+                keys += [row.key for at, row in enumerate(group) if at not in others]
+            return keys
     except Rejected:
         half = len(rows) // 2
         return _matching(table, rows[:half]) + _matching(table, rows[half:]) if half else []

@@ -31,7 +31,7 @@ def resets(connection: sql.Connection, statements: Statements, rows: Sequence[Ro
     A missing field leaves its column alone only while that is empty, or has its default. Otherwise the row
     would depend on timing: the write may have replaced one in the queue that had the field.
     """
-    inexact = {row.key: row.cells for row in rows if type(row.cells) is Inexact}
+    inexact = {row.key: row.cells for row in rows if type(row.cells) is Inexact and not row.device}
     refusals: Refused = {}
     for at, column in enumerate(statements.columns if inexact else ()):
         for key, reason in _of_column(connection, statements, inexact, at, column):

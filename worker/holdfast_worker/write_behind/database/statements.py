@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
 import sqlalchemy as sql
@@ -22,6 +22,7 @@ from holdfast_worker.write_behind.database.links import Link
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.values.cells import Column
+from holdfast_worker.write_behind.values.devices import DeviceWrites
 from holdfast_worker.write_behind.values.rows import Inexact
 
 Verb = Literal["remove", "write", "update", "add", "find"]
@@ -37,6 +38,9 @@ _MISSING: Final = Refusal("the key has no row, and the job only updates rows", m
 _RESTARTED: Final = Refusal(
     "the increments started from a number that the row does not have: put the right sum"
 )
+_EXISTS: Final = Refusal(
+    "the write required the key to be absent, but it has a row: to overwrite that, put it without a condition"
+)
 
 
 class Row(NamedTuple):
@@ -47,6 +51,9 @@ class Row(NamedTuple):
         before: a row that exists must have these cells.
         mark: the queue mark that it applies.
         renews: it is a removal that a write of the key follows.
+        is_insert: its write required the key to be absent.
+        device: merging.py makes the other cells from it.
+        is_new: the cells are right only while there is no row.
     """
 
     key: bytes
@@ -56,6 +63,9 @@ class Row(NamedTuple):
     before: Sequence[Any] | None = None
     mark: Mark | None = None
     renews: bool = False
+    is_insert: bool = False
+    device: DeviceWrites | None = None
+    is_new: bool = False
 
 
 class Statements:
@@ -131,11 +141,31 @@ class Statements:
         other = f"(SELECT {value} FROM {self._table} WHERE {self._own} AND NOT ({self._same[at]}))"
         return self._dialect.select(connection, rows, f"{other} IS NOT NULL", other)
 
+    def texts(
+        self, connection: sql.Connection, rows: Sequence[Row], *, locks: bool
+    ) -> dict[bytes, list[Any]]:
+        """The columns of the rows that exist, with JSON as text. The key's columns are None."""
+        count = len(self._keys)
+        if locks and self._dialect.LOCKING:  # first, so that the query sees what it has waited for
+            rows = self._where(connection, rows, self._exists(f"{self._own} {self._dialect.LOCKING}"))
+        values = (
+            f"CAST({stored} AS text)" if column.cast and column.kind != "bytes" else stored
+            for column, stored in zip(self._others, self._stored[count:], strict=True)
+        )
+        queries = [f"(SELECT {value} FROM {self._table} WHERE {self._own} LIMIT 1)" for value in values]
+        keys = [row.cells[:count] for row in rows]
+        found = self._dialect.select(connection, keys, self._exists(self._own), *queries)
+        return {rows[at].key: [None] * count + cells for at, *cells in found}
+
     def differences(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, str]:
         """For rows that were just written: the name of a column that has something other than its field."""
         found = {
             row.key: row.cells.rounded[0] for row in rows if type(row.cells) is Inexact and row.cells.rounded
         }
+        if self._mapping.devices and any(map(_missing, rows)):  # what was not written is no difference
+            for narrow, group in self.narrowed(rows):
+                found |= narrow.differences(connection, group)
+            return found
         same = dict(self._same)
         for at in (at for at in same if self.columns[at].is_doubtful):  # `same` would convert the cell too
             is_interval = self.columns[at].kind == "interval"
@@ -209,17 +239,23 @@ class Statements:
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
         """Returns the rows on which it has not had its effect. Triggers may have had others."""
+        refusals: Refused = {}
+        for narrow, group in self.narrowed(rows):
+            refusals |= Statements._apply(narrow, connection, verb, group)
+        return refusals
+
+    def narrowed(self, rows: Sequence[Row]) -> Iterator[tuple[Statements, list[Row]]]:
+        """Groups the rows by the columns that they name, each group with statements for just those."""
         groups: dict[frozenset[int], list[Row]] = defaultdict(list)
         for row in rows:
             groups[_missing(row)].append(row)
-        refusals = self._apply(connection, verb, groups.pop(frozenset(), []))
+        if whole := groups.pop(frozenset(), []):
+            yield self, whole
         for missing, group in groups.items():
             named = [at for at in range(len(self.columns)) if at not in missing]
             others = [self.columns[at] for at in named[len(self._keys) :]]
             narrow = Statements(self._dialect, self._mapping, self._keys, others, self.traits)
-            narrowed = [row._replace(cells=[row.cells[at] for at in named]) for row in group]
-            refusals |= narrow.apply(connection, verb, narrowed)
-        return refusals
+            yield narrow, [_with_only(row, named) for row in group]
 
     def _apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
         counters = [row for row in rows if row.before is not None]
@@ -230,10 +266,13 @@ class Statements:
         found = self._dialect.select(connection, [row.before or () for row in counters], is_unused)
         unused = {counters[at].key for (at,) in found}
         new = [row for row in counters if row.key not in unused]
-        refusals = {row.key: _RESTARTED for row in self.present(connection, new)}
-        for at, number in self.other_values(connection, [row.before or () for row in new], len(self._keys)):
+        refusals = {
+            row.key: _EXISTS if row.is_insert else _RESTARTED for row in self.present(connection, new)
+        }
+        sums = [row for row in new if not row.is_insert]
+        for at, number in self.other_values(connection, [row.before or () for row in sums], len(self._keys)):
             if re.fullmatch(r"-?[0-9]{1,19}", str(number)):
-                refusals[new[at].key] = _RESTARTED._replace(number=int(number))
+                refusals[sums[at].key] = _RESTARTED._replace(number=int(number))
         changed = self._run(
             connection, verb, [row for row in rows if row.before is None or row.key in unused]
         )
@@ -246,7 +285,7 @@ class Statements:
             return self._dialect.run(connection, self._texts[verb], [row.cells for row in rows])
         if not rows or verb != "write":
             return 0
-        updated = self._run(connection, "update", rows)
+        updated = self._run(connection, "update", [row for row in rows if not row.is_new])
         is_all = updated == len(rows) and not self.traits.interferes
         return updated if is_all else updated + self._run(connection, "add", rows)
 
@@ -282,6 +321,11 @@ class Statements:
                 for index, other in dialect.select(connection, keys, f"{text} <> {dialect.given(at)}", text):
                     refusals[rows[index].key] = Refusal(f"{key.label} {flaw.format(other)}")
         return refusals
+
+
+def _with_only(row: Row, named: Sequence[int]) -> Row:
+    before = row.before and [row.before[at] for at in named]
+    return row._replace(cells=[row.cells[at] for at in named], before=before)
 
 
 def _missing(row: Row) -> frozenset[int]:

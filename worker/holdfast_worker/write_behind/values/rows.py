@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
-from holdfast._shared.documents import document, patches
+from holdfast._shared.documents import document
 from holdfast._shared.row_json import (
     AS_BASE64,
     AS_TEXT,
@@ -22,10 +22,11 @@ from holdfast._shared.row_json import (
     joined_key,
     split_zone,
 )
-from holdfast.errors import HoldfastError
+from holdfast.changes import Change
 
-from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
+from holdfast_worker.write_behind.mapping import RISKS, Mapping, Source
 from holdfast_worker.write_behind.values.cells import Column, Converter, Misfit, Rounded, converter_of
+from holdfast_worker.write_behind.values.devices import DeviceWrites, Patch, writes_of
 from holdfast_worker.write_behind.values.json_values import (
     MISSING,
     Marked,
@@ -86,7 +87,7 @@ class Rows:
         if not mapping.allows("other-spellings"):
             keys, targets = [*map(_as_orm, keys)], [(source, _as_orm(each)) for source, each in targets]
         self._keys, self._skipped = keys, b"" if mapping.keeps_prefix else prefix
-        self._mapping, self._devices = mapping, mapping.devices
+        self._mapping = mapping
         self._targets = [(source.path, column, converter_of(column)) for source, column in targets]
         self._fields = {source.path[: at + 1] for source, _ in targets for at in range(len(source.path))}
         # SQLite compares times as text, and it and its drivers write a blank for the T.
@@ -116,18 +117,13 @@ class Rows:
         """The cells of the key, followed by one for each source. Raises Misfit."""
         cells, missing, rounded = self.key_cells(key), {}, list[str]()
         value, zone = split_zone(value)
-        if self._devices:
-            root = self._device(key, value)
-            value = b""
-        else:
-            root = _object(value) if self._fields else {}
+        root = _object(value) if self._fields else {}
         if not self._targets:
             self._check_is_empty(value)
         for path, plain, convert in self._targets:
             column = plain if zone is None else plain._replace(zone=zone)
             if not path:
-                whole = value or (json_text(root).encode() if root else b"")
-                cells.append(self._cell(self._whole, whole, column, rounded))
+                cells.append(self._cell(self._whole, value, column, rounded))
                 continue
             field = root[path[0]] if len(path) == 1 and path[0] in root else self._field(root, path, column)
             if field is MISSING:
@@ -137,8 +133,7 @@ class Rows:
             if type(cells[at]) is str and b'"%b"%b' % (cells[at].encode(), AS_TIME) in value:
                 with contextlib.suppress(ValueError):
                     cells[at] = str(datetime.fromisoformat(cells[at]))
-        # A document has no nulls: to write one deletes the field.
-        if self._devices or (self._mapping.allows("missing-as-null") and not may_be_loaded):
+        if self._mapping.allows("missing-as-null") and not may_be_loaded:
             missing = {}
         defaults = self._defaults(value, cells) if DEFAULT in value else []
         if not (missing or defaults or rounded):
@@ -147,6 +142,29 @@ class Rows:
         found.missing, found.defaults, found.rounded = missing, defaults, rounded
         found.is_loaded = UNLOADED in value
         return found
+
+    def device(self, change: Change) -> DeviceWrites:
+        """Raises Misfit."""
+        return writes_of(change, with_delta=("delta",) in self._fields)
+
+    def patched(self, key: bytes, patch: Patch, stored: Sequence[Any] | None) -> Inexact:
+        """As `cells`, for a device. stored: its row, from `Statements.texts`."""
+        cells = Inexact(self.key_cells(key))
+        cells.missing, cells.defaults, cells.rounded, cells.is_loaded = {}, [], [], False
+        for at, (path, column, convert) in enumerate(self._targets, len(cells)):
+            field = self._field(patch.values, path, column)
+            if not patch.replaces(path):
+                if patch.reaches_into(path):
+                    field = patch.merged(path, _stored_json(stored[at] if stored else None))
+                else:
+                    field, cells.missing[at] = None, path
+            if field is None or field is MISSING:
+                cells.append(None)
+            elif path:
+                cells.append(self._cell(convert, field, column, cells.rounded))
+            else:
+                cells.append(self._cell(self._whole, json_text(field).encode(), column, cells.rounded))
+        return cells
 
     def _cell(self, convert: Converter, given: Any, column: Column, rounded: list[str]) -> Any:
         """Converts a value, and adds its column to `rounded` if the database will round it."""
@@ -235,18 +253,6 @@ class Rows:
         if (risk := _risk(name, column)) not in self.unsafe:
             self.unsafe.append(risk)
 
-    def _device(self, key: bytes, value: bytes) -> dict[str, Any]:
-        name = key.decode(errors="replace")
-        try:
-            found = document.Document(name, value, 1 << 62, 0)
-        except HoldfastError:
-            raise Misfit("the value is not a device document") from None
-        texts = {section: getattr(found.record, section).json or "{}" for section in SECTIONS}
-        if ("delta",) in self._fields:
-            texts["delta"] = patches.dumps(found.delta())
-        root = {section: _parsed(text.encode()) for section, text in texts.items()}
-        return {"name": name, "created": _iso(found.record.created_ms), "heard": _iso(found.heard_ms)} | root
-
 
 def _as_orm(column: Column) -> Column:
     return column._replace(kind=column.orm_kind or column.kind)
@@ -295,6 +301,14 @@ def _parsed(data: bytes) -> Any:
         raise Misfit(_other_format(data) or f"is not JSON ({why})") from None
 
 
+def _stored_json(cell: object) -> Any:
+    """None if a column holds no JSON."""
+    with contextlib.suppress(ValueError):
+        if isinstance(cell, str | bytes):
+            return json_value((cell.encode() if isinstance(cell, str) else cell).replace(b"\r", b" "))
+    return None
+
+
 def _other_format(data: bytes) -> str:
     return "is a device document, which needs a job with --devices" if data.startswith(_DOCUMENT) else ""
 
@@ -330,10 +344,6 @@ def _risks(mapping: Mapping, keys: Sequence[Column], targets: Sequence[tuple[Sou
 
 def _risk(name: str, column: Column) -> str:
     return f"{RISKS[name]}, as in {column.label} (risk {name})"
-
-
-def _iso(time_ms: int) -> str | None:
-    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds") if time_ms else None
 
 
 def _misfit(column: Column, why: str) -> Misfit:
