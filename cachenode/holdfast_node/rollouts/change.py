@@ -125,12 +125,12 @@ class Change:
 
     # ---- taking back ----
 
-    def restored(self, document: Document, mark: Mark) -> layers.Remainder:
-        """The document without this rollout."""
+    def restored(self, document: Document, mark: Mark, present: Json) -> layers.Remainder:
+        """The document without this rollout. present: its desired values."""
         if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
-                return self._checked(document, layers.without(document, mark, fallbacks))
-        return self._checked(document, layers.without(document, mark, {}))
+                return self._checked(document, layers.without(document, mark, present, fallbacks))
+        return self._checked(document, layers.without(document, mark, present, {}))
 
     def _checked(self, document: Document, remainder: layers.Remainder) -> layers.Remainder:
         _check_limits(remainder.desired)
@@ -150,9 +150,14 @@ class Change:
         mark = marks.find(document, self.id)
         if mark is None:
             marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
-            return
+        else:
+            desired = self.lift(document, mark, document.values("desired"), step)
+            document.patch("desired", desired, replace=True)
+
+    def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
+        """Withdraws the mark. Returns what remains of the present desired values, which the caller stores."""
         held = layers.held_paths(document, mark)
-        desired, later = self.restored(document, mark)
+        desired, later = self.restored(document, mark, present)
         reported, kept = document.values("reported"), []
         has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
         # Or it may still run a value that was taken back while this one covered it.
@@ -178,12 +183,12 @@ class Change:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
             self._begin_trial(mark, undo_soak_ms(self.plan))
-        document.patch("desired", desired, replace=True)
         for each, fields in [*later, (mark, kept)]:
             marks.store_fields(each, fields)
         mark.step, mark.withdrawn = step, True
         mark.ClearField("fetched_ms")
         mark.ClearField("fallbacks")
+        return desired
 
     def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
         """desired: without the rollout."""

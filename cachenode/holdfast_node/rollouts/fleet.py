@@ -18,7 +18,9 @@ from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node.gather_all import gather_all
-from holdfast_node.rollouts.change import Change, Draft, mark_id
+from holdfast_node.rollouts import layers
+from holdfast_node.rollouts.change import Change, Draft
+from holdfast_node.rollouts.neighbours import Neighbours
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.records import Record, Records
 from holdfast_node.rollouts.verdicts import Judge, Judgment
@@ -78,11 +80,17 @@ class Fleet:
 
     def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
         """rules: the schema of the namespace."""
-        self.change = Change(record.plan, record.job.name, record.job.id, rules, has_trials=store.has_trials)
-        self._store, self._records, self.began_ms = store, records, record.job.created_ms
+        self._store, self._rules, self.began_ms = store, rules, record.job.created_ms
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
-        self._rules = rules
-        self._rivals: dict[int, bool] = {}
+        self.change = self._change_of(record)
+        self._neighbours = Neighbours(records, record, self._change_of)
+
+    def _change_of(self, record: Record) -> Change:
+        job = record.job
+        return Change(record.plan, job.name, job.id, self._rules, has_trials=self._store.has_trials)
+
+    def _is_outside_group(self, document: Document) -> bool:
+        return self._is_active and self.change.plan.standing and not self.change.selects(document)
 
     async def judgment(self, document: Document, *, must_prove: bool = False) -> Judgment | None:
         """None: the rollout has nothing to do with the device.
@@ -101,12 +109,14 @@ class Fleet:
     async def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
         mark = marks.find(document, change.id)
+        if document.record.marks and self._is_outside_group(document):
+            has_it = mark is not None and not mark.withdrawn
+            if has_it or await self._neighbours.replaced(document, mark):
+                return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
         if mark is not None and not mark.withdrawn:
             if self._is_undone:
                 await self._make_way()
-                change.restored(document, mark)  # raises why it was not
-            if self._is_active and change.plan.standing and not change.selects(document):
-                return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
+                change.restored(document, mark, document.values("desired"))  # raises why it was not
             return await self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return await self._judge(document, mark)
@@ -141,24 +151,23 @@ class Fleet:
         return found if found and found.outcome is Outcome.WAITING else None
 
     async def draft(self, document: Document) -> Draft:
-        """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
+        """As `Change.draft`. It also raises INVALID if an active rollout has a prior claim to a field."""
         for mark in document.record.marks:
             path = self.change.shared_path(marks.paths_of(mark))
-            if path and mark.id != self.change.id and await self._is_rival(mark):
+            if path and mark.id != self.change.id and await self._neighbours.is_active(mark):
                 raise overlap_error(mark.name, path, document.device)
         await self._make_way()
-        return self.change.draft(document)
+        draft = self.change.draft(document)
+        if self.change.plan.standing and draft.fields:
+            for older in await self._neighbours.older_groups():
+                if older.selects(document) and (path := older.shared_path(it.path for it in draft.fields)):
+                    raise overlap_error(older.name, path, document.device)
+        return draft
 
     async def _make_way(self) -> None:
         """Call before a check of the schema."""
         if self._rules and schema.is_slow(self._rules):
             await self._store.take_turn()
-
-    async def _is_rival(self, mark: marks.Mark) -> bool:
-        if mark.id not in self._rivals:
-            other = await self._records.find(mark.name)
-            self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job.id) == mark.id)
-        return self._rivals[mark.id]
 
     async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
         """A repeat changes nothing, and has the same `given`."""
@@ -204,6 +213,8 @@ class Fleet:
                 return False
             change.give(document, draft, step)
             return True
+        if action is Action.UNDO and self._is_outside_group(document):
+            return await self._leave_group(document, mark if has_it else None, step)
         is_unreceived = (
             mark is None or mark in marks.unfetched(document.record) or marks.may_have_missed(mark)
         )
@@ -211,6 +222,21 @@ class Fleet:
             return False
         change.take_back(document, step)
         return True
+
+    async def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
+        """Takes back the group's present and replaced defaults. Returns whether there were any."""
+        replaced = await self._neighbours.replaced(document, own)
+        leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
+        layers.merge_defaults(document, leaving)
+        desired = document.values("desired")
+        if own is not None:
+            desired = self.change.lift(document, own, desired, step)
+        for mark, change in reversed(replaced):
+            if change is not None:
+                with suppress(InvalidError):  # the schema requires the field, so its default stays
+                    desired = change.lift(document, mark, desired, mark.step)
+        document.patch("desired", desired, replace=True)
+        return any(mark.withdrawn for mark in leaving)
 
 
 def overlap_error(other: str, path: patches.Path, device: str) -> HoldfastError:

@@ -46,12 +46,12 @@ def held_paths(document: Document, mark: Mark) -> list[Path]:
     return [path for path in marks.paths_of(mark) if not any(marks.overlap(path, it) for it in covered)]
 
 
-def without(document: Document, mark: Mark, fallbacks: dict[Path, Any]) -> Remainder:
+def without(document: Document, mark: Mark, present: Json, fallbacks: dict[Path, Any]) -> Remainder:
     """Lifts the later layers and this one, and then lays the later ones again.
 
-    fallbacks: for those of its fields that have no predecessor.
+    present: the desired values. fallbacks: for those of its fields that have no predecessor.
     """
-    desired, lifted = document.values("desired"), []
+    desired, lifted = patches.merged({}, present), []
     for layer in [*reversed(_later(document, mark)), mark]:
         lifted.append((layer, {path: patches.at(desired, path) for path in marks.paths_of(layer)}))
         for field in marks.fields_of(layer):
@@ -67,6 +67,14 @@ def without(document: Document, mark: Mark, fallbacks: dict[Path, Any]) -> Remai
         later.append((layer, fields))
         desired = laid_over(desired, given)
     return Remainder(desired, later)
+
+
+def merge_defaults(document: Document, leaving: list[Mark]) -> None:
+    """Prepares these marks, oldest first, to be taken back together, so that none uncovers another."""
+    for mark in leaving:
+        for heir in marks.hand_up(mark, _later(document, mark)):
+            if heir in leaving and mark.HasField("fetched_ms"):  # the device runs one of the two defaults
+                heir.fetched_ms, heir.unchanged = max(heir.fetched_ms, mark.fetched_ms), False
 
 
 def takes_default(document: Document, field: Field) -> bool:

@@ -63,7 +63,7 @@ class Methods:
             guard = await records.guard()
             if await records.is_taken(request.name):
                 return pb.RolloutsStartResponse(rollout=await self._repeated(request))
-            others = [each for each in await records.all() if each.is_active and each.job.id not in cleared]
+            others = [each for each in await records.active() if each.job.id not in cleared]
             rivals = [
                 Change(each.plan, each.job.name, each.job.id)
                 for each in others

@@ -81,6 +81,11 @@ class Record:
         return self.state in {"running", "paused", "standing"}
 
     @property
+    def seniority(self) -> tuple[int, str]:
+        """Sorts rollouts by their start."""
+        return self.job.created_ms, self.job.name
+
+    @property
     def needs_worker(self) -> bool:
         return self.state not in ENDS and self.state != "paused"
 
@@ -236,10 +241,11 @@ class Records:
     async def _entries(self, *parts: str) -> list[Entry]:
         return (await read_jobs(self._jobs, [f"{part}{self._namespace}/" for part in parts])).entries
 
-    async def all(self) -> list[Record]:
-        """Oldest first."""
-        found = filter(None, map(_record, await self._entries(DEFINITIONS, STATES)))
-        return sorted(found, key=lambda each: each.job.created_ms)
+    async def active(self) -> list[Record]:
+        """Oldest first. Only their plans are decoded."""
+        outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES)))
+        found = [each for each in outlines if each.is_active and _completed(each) is not None]
+        return sorted(found, key=lambda each: each.seniority)
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
         """As Rollouts.List."""

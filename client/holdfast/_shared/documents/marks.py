@@ -127,9 +127,31 @@ def add(document: Marked, new: Mark) -> None:
         len(marks) >= MARKS_MAX or sum(each.ByteSize() for each in (*marks, new)) > MARKS_BYTES_MAX
     ):
         at = min(range(len(marks)), key=lambda at: (not marks[at].withdrawn, marks[at].standing))
+        hand_up(marks[at], marks[at + 1 :])
         _lose(marks[:at], paths_of(marks[at]))  # its values stay, so no earlier rollout holds them again
         del marks[at]
     marks.append(new)
+
+
+def hand_up(mark: Mark, later: list[Mark]) -> list[Mark]:
+    """Forgets the group defaults of this mark that later ones have replaced, so they never come back.
+
+    Returns the marks that have inherited what lay below those defaults.
+    """
+    fields, fallbacks, heirs = fields_of(mark), fallbacks_of(mark), []
+    uncovered = {each.path: each for each in fields if mark.standing and each.holder == Holder.ROLLOUT}
+    for heir in later:
+        paths = paths_of(heir)
+        if heir.standing and (handed := {path: uncovered.pop(path) for path in paths if path in uncovered}):
+            own = fields_of(heir)
+            store_fields(heir, [handed.get(it.path, it) if it.holder == Holder.ROLLOUT else it for it in own])
+            inherited = fallbacks_of(heir) | {path: fallbacks.get(path) for path in handed}
+            heir.fallbacks = patches.dumps([(path, it) for path, it in inherited.items() if it is not None])
+            fields = [each for each in fields if each is not handed.get(each.path)]
+            heirs.append(heir)
+        uncovered = {at: it for at, it in uncovered.items() if not any(overlap(at, path) for path in paths)}
+    store_fields(mark, fields)
+    return heirs
 
 
 def take_over(
