@@ -437,3 +437,31 @@ async def test_the_document_of_a_kept_device_names_the_field_that_no_delta_shows
     assert (dict(found.counts), await shown()) == ({"kept": 1}, ("{}", ["/level"]))
     await send(world, reported={"level": 5})
     assert await shown() == ("{}", [])
+
+
+@pytest.mark.parametrize(
+    ("way", "reported"), [("undo", {"x": 1}), ("undo", {}), ("hand", {"x": 1}), ("rollout", {"x": 1})]
+)
+@in_world
+async def test_a_report_confirms_nothing_while_the_bad_value_may_wait_at_the_broker(world, way, reported):
+    """A device wakes up and reports, and only then reads the queue of its session."""
+    await world.update("d", desired={"x": 1}, reported=reported)
+    await world.start("bad", {"x": 0}, **ALL)
+    await world.work("bad", 1)
+    await methods.get(world.keys, devices_pb2.DevicesGetRequest(device="d", fetch=True, unasked=True))
+    if way == "hand":
+        await world.update("d", desired={"x": 1})
+    elif way == "rollout":
+        await world.change("bad", "abort")
+        await world.start("fix", {"x": 1}, **ALL)
+        await world.work("fix", 1)
+    else:
+        await world.change("bad", "undo")
+        await world.work("bad", 1)
+
+    await send(world, reported={"battery": 1})
+    await send(world, reported={"x": 1})
+    assert await fetch(world) == {"x": 1}
+
+    await send(world, reported={"x": 1})
+    assert await fetch(world) == {}

@@ -102,7 +102,10 @@ class Change:
         self._begin_trial(mark, plan.soak_ms)
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
-        marks.store_fields(mark, [*exceptions, *draft.fields, *map(marks.doubt, draft.doubted)])
+        fields = [*exceptions, *draft.fields]
+        for path in draft.doubted:
+            marks.add_doubt(document.record, fields, path)
+        marks.store_fields(mark, fields)
         if fallbacks := self._fallbacks(document, draft.fields):
             mark.fallbacks = patches.dumps([*fallbacks.items()])
         document.patch("desired", draft.desired, replace=True, again=draft.again)
@@ -176,9 +179,11 @@ class Change:
             if value is None:
                 is_doubtful = bool(restored) and not _is_reported(reported, path, self.values.get(path))
             else:
-                is_doubtful = _is_reported(reported, path, value)
-            if is_doubtful and marks.doubt(path) not in kept:
-                kept.append(marks.doubt(path))
+                is_doubtful = _is_reported(reported, path, value) or marks.may_be_queued(
+                    document.record, path
+                )
+            if is_doubtful:
+                marks.add_doubt(document.record, kept, path)
         if has_it or restored:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms

@@ -78,6 +78,12 @@ def doubt(path: Path) -> Field:
     return Field(path, len(path), None, Holder.UNCONFIRMED)
 
 
+def add_doubt(record: DeviceRecord, fields: list[Field], path: Path) -> None:
+    """Each doubt takes one report to drop. A device may send its first before it reads a queued value."""
+    needed = 2 if may_be_queued(record, path) else 1
+    fields += [doubt(path)] * (needed - fields.count(doubt(path)))
+
+
 def overlap(one: Path, other: Path) -> bool:
     """Whether the paths are equal, or one leads into the other."""
     return one[: len(other)] == other[: len(one)]
@@ -170,7 +176,7 @@ def take_over(
             if is_open and from_device:
                 fields[at] = each._replace(predecessor=None, holder=Holder.DEVICE)
             elif is_open:
-                fields.append(doubt(each.path))
+                add_doubt(document.record, fields, each.path)
             elif each.holder == Holder.DEVICE and not from_device:
                 fields[at] = each._replace(holder=Holder.HAND)
             else:
@@ -290,6 +296,16 @@ def may_have_missed(mark: Mark) -> bool:
     return mark.trial.unasked and not (mark.answered or mark.trial.grave or mark.withdrawn)
 
 
+def may_be_queued(record: DeviceRecord, path: Path) -> bool:
+    """Whether a rollout's value for this field may still wait at a broker for the device to wake up."""
+    noted = record.connection
+    for mark in filter(may_have_missed, record.marks[:]):
+        is_awake = noted.connected and noted.run == mark.trial.run and not noted.was_brief
+        if not is_awake and any(overlap(path, each) for each in paths_of(mark)):
+            return True
+    return False
+
+
 def is_down(mark: Mark) -> bool:
     """Whether the device was lost before it had passed, and sleep does not explain that."""
     return mark.trial.away and mark.trial.grave
@@ -348,13 +364,15 @@ def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
 
 
 def _confirm(mark: Mark, report: Json | None, age_ms: int) -> bool:
-    """Drops the unconfirmed fields that a report names; None: all. Returns whether there were any."""
-    named, before = [EVERYTHING] if report is None else patches.fields(report), fields_of(mark)
-    after = [
-        each
-        for each in before
-        if each.holder != Holder.UNCONFIRMED or not any(overlap(each.path, path) for path in named)
-    ]
+    """Drops one doubt of each field that a report names; None: all doubts. Returns whether it found any."""
+    before = fields_of(mark)
+    if report is None:
+        after = [each for each in before if each.holder != Holder.UNCONFIRMED]
+    else:
+        named, after = patches.fields(report), before[:]
+        for path, field in {each.path: each for each in before if each.holder == Holder.UNCONFIRMED}.items():
+            if any(overlap(path, each) for each in named):
+                after.remove(field)
     store_fields(mark, after)
     if after != before and mark.HasField("trial"):
         mark.trial.calm_ms = max(mark.trial.calm_ms, age_ms)
