@@ -53,7 +53,7 @@ class Edit:
                     patches.put(resent, path, value)
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
-            if name == "desired" and (self._replace or (name,) in self._replaced):
+            if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
                 document.make_known()
             if name == "desired" and document.record.marks:
                 self._take_over(document, before, untried)
