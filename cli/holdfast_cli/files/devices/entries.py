@@ -13,6 +13,8 @@ from holdfast_cli.files.problems import RowError
 
 MORE: Final = "more"
 """In the JSON Lines and tables that we export, true for all devices but the last. So any cut is noticed."""
+PART_OF_EXPORT: Final = f"this is only a part of an export: the device whose {MORE!r} is false is missing"
+"""Only a warning in a list, which may be a selection from an export."""
 OWN_FEATURE: Final = "holdfast"
 """Ditto has properties only in features. This one holds our top-level fields that are no objects."""
 AZURE_NAMES: Final = frozenset(("$metadata", "$version", "$etag"))

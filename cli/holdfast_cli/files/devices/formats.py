@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
 
-from holdfast_cli.files.devices import times
+from holdfast_cli.files.devices import names, times
 from holdfast_cli.files.devices.entries import (
     AZURE_NAMES,
     MORE,
@@ -29,7 +29,14 @@ from holdfast_cli.files.devices.entries import (
 from holdfast_cli.files.problems import RowError
 
 _ROWS: Final = ("things", "items", "devices")
-_NEXT_PAGE: Final = ("nextToken", "NextToken", "cursor", "nextPageOffset")
+_NEXT_PAGE: Final = (
+    "nextToken", "NextToken", "next_token", "nextMarker", "nextPageToken", "next_page_token",
+    "nextPageOffset", "continuationToken", "nextLink", "next", "cursor", "hasNext", "hasMore", "has_more",
+)  # fmt: skip
+LACKS_LAST_PAGE: Final = (
+    "every page of the search points to a next page, so the export is cut off: add the other pages."
+    " To use only these, take their arrays with jq '.things // .items // .devices'"
+)
 PAGE: Final = re.compile(
     rf'\{{\s*(?:"(?:{"|".join(_NEXT_PAGE)})"\s*:\s*(?:"[^"]*"|[-\w]+)\s*,\s*)*"(?:{"|".join(_ROWS)})"\s*:\s*\['
 )
@@ -93,12 +100,27 @@ class Formats:
             self._has_rounded = False
             self._remark("rounded: numbers with more digits than a double has")
 
+    def names(self, value: Any) -> Iterator[str]:
+        """As `entries` for a list, where a device needs nothing but its name. Raises RowError."""
+        is_page = type(value) is dict and any(
+            isinstance(value[at], list | None) for at in value.keys() & _ROWS
+        )
+        for row in self._rows_of(value) if is_page else [value]:
+            name = row
+            if type(row) is dict:
+                self.is_more_announced = row.get(MORE) is True
+                name = row.get(names.best_title([*row], "field", names.RENAME, self._remark), row)
+            if type(name) is not str:
+                raise RowError(f"{shown(name)} is neither a name nor an object with the field `device`")
+            yield name
+
     def _recognised(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
         keys = value.keys()
         if type(value.get("devices")) is dict and not keys & {*_NAMES, "thingId"}:
             yield from self._hub(value)
         elif keys & _ROWS and not keys & {*_NAMES, "thingId"}:
-            yield from self._page(value)
+            for row in self._rows_of(value):
+                yield from self.entries(row, no_name)
         elif keys & {"shadow", "thingName", "current", "payload"} or type(value.get("state")) is dict:
             yield from self._shadows(value, name_of_file)
         elif "thingId" in keys:
@@ -115,13 +137,12 @@ class Formats:
         else:
             raise _unknown(value)
 
-    def _page(self, page: Json) -> Iterator[Entry]:
-        self._pages_go_on.add(any(page.get(name) not in (None, "", -1) for name in _NEXT_PAGE))
+    def _rows_of(self, page: Json) -> list[Any]:
+        self._pages_go_on.add(any(page.get(name) not in (None, "", -1, False) for name in _NEXT_PAGE))
         rows: Any = next(filter(None, map(page.get, _ROWS)), [])
         if type(rows) is not list:
             raise RowError("the results of a search must be an array")
-        for row in rows:
-            yield from self.entries(row, no_name)
+        return rows
 
     def _float(self, text: str) -> float:
         number = float(text)

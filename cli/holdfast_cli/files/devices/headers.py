@@ -14,12 +14,10 @@ from typing import Final, NamedTuple
 from holdfast._shared.documents import patches
 
 from holdfast_cli.files.columns import plain
-from holdfast_cli.files.devices import cells
+from holdfast_cli.files.devices import cells, names
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, Remark, shown
 from holdfast_cli.files.problems import FileError
 
-_NAMES: Final = ("device", "deviceid", "thingname", "thingid", "devicename", "thing", "id", "name")
-"""Of the column that names the device, the best first."""
 _SECTIONS: Final = {
     "desired": "desired", "reported": "reported",
     "labels": "labels", "label": "labels", "tags": "labels", "attributes": "labels",
@@ -47,6 +45,7 @@ class TableOptions(NamedTuple):
     """The user's options.
 
     others: the section of columns that name none, or skip. columns: pairs of a column and what it holds.
+    is_list: only the names are wanted, by a command that has none of these options.
     """
 
     separator: str | None = None
@@ -54,6 +53,7 @@ class TableOptions(NamedTuple):
     others: str | None = None
     device_column: str | None = None
     columns: tuple[tuple[str, str], ...] = ()
+    is_list: bool = False
 
 
 class Column(NamedTuple):
@@ -82,7 +82,7 @@ def is_header(row: Sequence[str], options: TableOptions) -> bool:
     """Whether the row has the name of the device's column."""
     if options.device_column is not None:
         return len(row) > 1 and bool(matching(options.device_column, row))
-    return len(row) > 1 and any(plain(cell) in _NAMES and not cell.endswith(":") for cell in row)
+    return len(row) > 1 and any(plain(cell) in names.TITLES and not cell.endswith(":") for cell in row)
 
 
 def matching(name: str, titles: Sequence[str]) -> list[str]:
@@ -120,22 +120,21 @@ class Header:
         return found
 
     def _device_at(self) -> int:
-        said = self._options.device_column
-        if said is not None:
-            names = [title for title in self._free if title in matching(said, self._titles)]
+        if (said := self._options.device_column) is not None:
+            found = [title for title in self._free if title in matching(said, self._titles)]
+            if len(found) > 1:
+                raise FileError(f"--device-column fits the columns {shown(found)}: rename one")
+            title = next(iter(found), None)
         else:
-            names = [title for name in _NAMES for title in self._free if plain(title) == name]
-        if not names:
+            advice = names.RENAME if self._options.is_list else "--device-column chooses another"
+            title = names.best_title(self._free, "column", advice, self._remark)
+        if title is None:
             raise FileError("--column has taken the column that names the devices: use --device-column NAME")
-        if said is not None and len(names) > 1:
-            raise FileError(f"--device-column fits the columns {shown(names)}: rename one")
-        if said is None and (len(names) > 1 or plain(names[0]) != "device"):
-            self._remark(f"the column {shown(names[0])} names the devices; --device-column chooses another")
-        return self._titles.index(names[0])
+        return self._titles.index(title)
 
     def _column(self, title: str) -> Column:
-        if not title:
-            return Column(title, "skip")
+        if not title or self._options.is_list:
+            return Column(title, MORE if title == MORE else "skip")
         target = self._targets.get(title)
         if target in ("skip", "version"):
             return Column(title, target)

@@ -15,9 +15,9 @@ from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.files import json_rows, layout
 from holdfast_cli.files.devices.entries import MORE, Entry, Remark, shown
-from holdfast_cli.files.devices.formats import PAGE, Formats, no_name
+from holdfast_cli.files.devices.formats import LACKS_LAST_PAGE, PAGE, Formats, no_name
 from holdfast_cli.files.devices.headers import Column, TableOptions, matching
-from holdfast_cli.files.devices.spreadsheets import Spreadsheet
+from holdfast_cli.files.devices.spreadsheets import Spreadsheet, find_header
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
@@ -79,10 +79,7 @@ class Sources:
                 self.place = patches.printable(given)
                 yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
         if self._formats.lacks_last_page:
-            yield Mistake(
-                "every page of the search points to a next page, so the export is cut off: add the other"
-                " pages. To import only these, take their arrays with jq '.things // .items'"
-            )
+            yield Mistake(LACKS_LAST_PAGE)
         if self._has_read_all:
             yield from self._unused_options()
 
@@ -125,7 +122,10 @@ class Sources:
             yield item
 
     def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
-        shown_file, table = self.place, Spreadsheet(block, self._table, self._remark)
+        shown_file, table = (
+            self.place,
+            Spreadsheet(find_header(block, self._table), self._table, self._remark),
+        )
         for found in table.entries(_checked(lines)):
             self.place = f"{shown_file}: line {found[0]}"
             yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
@@ -140,7 +140,7 @@ class Sources:
         has_many = head.startswith("[") or PAGE.match(head)
         lines.read_in_pieces()
         self._formats.is_more_announced = False
-        values = json_rows.across_lines(_blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
+        values = json_rows.across_lines(blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
         for number, found in enumerate(values, 1):
             self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
             line_before = found[0]
@@ -208,7 +208,7 @@ def _checked(lines: TextLines) -> Iterator[str]:
         yield line
 
 
-def _blocks(pieces: Iterable[str]) -> Iterator[str]:
+def blocks(pieces: Iterable[str]) -> Iterator[str]:
     """Joins the short lines of indented JSON, which would be slow to parse one by one."""
     waiting: list[str] = []
     size = 0

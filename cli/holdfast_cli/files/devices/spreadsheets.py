@@ -13,11 +13,25 @@ from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
 
 from holdfast_cli.files import layout, tables
-from holdfast_cli.files.devices import cells, headers
-from holdfast_cli.files.devices.entries import MORE, Entry, Remark, labels_of, shown
+from holdfast_cli.files.devices import cells, headers, names
+from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, Remark, labels_of, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
+
+
+def find_header(block: Sequence[str], options: TableOptions) -> tuple[tables.Dialect, int]:
+    """Finds the dialect and the line of the column names in the first lines. Raises FileError."""
+    remedy = ": remove it, or add --device-column NAME if it has the column names"
+    found = layout.find_header(block, options.separator, lambda row: headers.is_header(row, options), remedy)
+    if found is None:
+        first = next(line.strip(BLANKS) for line in block if line.strip(BLANKS))
+        raise FileError(
+            f"it begins with {shown(first[:40])}, and is neither JSON nor a table with a column called"
+            f" {patches.printable(options.device_column or 'device')} and others. Use --device-column"
+            " NAME for the column that names the devices, or add a line of column names"
+        )
+    return found
 
 
 class Spreadsheet:
@@ -28,20 +42,9 @@ class Spreadsheet:
         guessed: by the path of a field, the column in which a number or truth value may be meant as text.
     """
 
-    def __init__(self, block: Sequence[str], options: TableOptions, remark: Remark) -> None:
-        """Finds the column names in the first lines. Raises FileError."""
-        remedy = ": remove it, or add --device-column NAME if it has the column names"
-        found = layout.find_header(
-            block, options.separator, lambda row: headers.is_header(row, options), remedy
-        )
-        if found is None:
-            first = next(line.strip(BLANKS) for line in block if line.strip(BLANKS))
-            raise FileError(
-                f"it begins with {shown(first[:40])}, and is neither JSON nor a table with a column called"
-                f" {patches.printable(options.device_column or 'device')} and others. Use --device-column"
-                " NAME for the column that names the devices, or add a line of column names"
-            )
-        self._dialect, self._header_line = found
+    def __init__(self, header: tuple[tables.Dialect, int], options: TableOptions, remark: Remark) -> None:
+        """header: as from `find_header`."""
+        self._dialect, self._header_line = header
         self._options, self._remark = options, remark
         self._decimal = {"point": ".", "comma": ",", None: ""}[options.decimal]
         self.titles: set[str] = set()
@@ -77,7 +80,9 @@ class Spreadsheet:
                 )
 
     def _check_end(self) -> None:
-        if self._lacks_last_row:
+        if self._lacks_last_row and self._options.is_list:
+            self._remark(PART_OF_EXPORT)
+        elif self._lacks_last_row:
             raise FileError(
                 f"the table is cut off: no row has false in the column {MORE}. If you have removed rows,"
                 f" use {option(MORE, 'skip')}"
@@ -115,16 +120,21 @@ class Spreadsheet:
 
     # ---- rows ----
 
-    def _entry(self, row: Sequence[str]) -> Entry:
+    def _check_width(self, row: Sequence[str]) -> None:
         columns = self._columns
         if len(row) < len(columns) and not self._has_line_end:
             raise RowError("the file ends inside this row: it is cut off")
+        if self._options.is_list and len(row) < len(columns):  # no other cell would reveal a shift
+            raise RowError(f"fewer cells than the {len(columns)} columns")
         if any(row[len(columns) :]):
             raise RowError(
                 f"more cells than the {len(columns)} columns",
-                "quote a cell that has the separator, or name another with --separator",
+                "quote a cell that has the separator" + self._or("name another with --separator"),
             )
-        entry = Entry("row", "")
+
+    def _entry(self, row: Sequence[str]) -> Entry:
+        self._check_width(row)
+        columns, entry = self._columns, Entry("row", "")
         for section in self._sections:
             setattr(entry, section, {})
         for column, cell in zip(columns, row, strict=False):
@@ -140,16 +150,21 @@ class Spreadsheet:
         if not entry.name:
             raise RowError(
                 "the row names no device",
-                "remove it if it has units or remarks, or choose another column with --device-column",
+                "remove it if it has units or remarks"
+                + self._or("choose another column with --device-column"),
             )
+        if self._options.is_list and entry.name.isdecimal():  # it may be the count in a row of totals
+            names.refuse_comment(row[0])
         entry.labels = entry.labels and labels_of(entry.labels)
         return entry
 
+    def _or(self, advice: str) -> str:
+        """Advice about an option that only an import has."""
+        return "" if self._options.is_list else f", or {advice}"
+
     def _take(self, entry: Entry, column: Column, cell: str) -> None:
         if column.role == "device":
-            if cell.startswith(("# ", "```")) or tables.TOTAL.match(cell):
-                raise RowError(f"{shown(cell)} is a comment or a row of totals, not a device")
-            entry.name = cells.text_of(cell)
+            entry.name = names.name_in(cell, self._remark)
         elif column.role == "version":
             if not re.fullmatch("[0-9]{1,20}", cell):
                 raise RowError(

@@ -50,9 +50,9 @@ def test_each_form_gives_the_names(tmp_path, form, encoding):
         ('{"devices": []}', "no names"),
         ("device\n", "no names"),
         ("DEVICE  HEARD\nlamp-1  -\n", "-o json"),
-        ("device,site\na,b\nc,d,e\nf,g", "line 3 has 3 cells"),
+        ("device,site\na,b\nc,d,e\nf,g", "line 3: more cells"),
         ('device,site\na,b\n"c,d\n', "line 3"),
-        ('{"device": "a"}\n{"dev', "line 2: it is not JSON"),
+        ('{"device": "a"}\n{"dev', "line 2: .* cut off"),
         ('{"count": 3}', "nor an object with the field `device`"),
     ],
 )
@@ -103,3 +103,42 @@ def test_names_that_resemble_rows_or_totals_can_be_given(tmp_path, text, names):
     (file := tmp_path / "list").write_text(text)
 
     assert names_in(file) == names
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("device,site\n3.52099E+14,oslo\n", "line 2: .* rounded"),
+        ("lamp-1\n4e+14\n", "line 2: .* rounded"),
+        ("device\n#N/A\n", "line 2: .* spreadsheet error"),
+        ('{"things": [{"thingName": "a"}], "nextToken": "abc"}', "next page"),
+        ('{"count": 9, "nextPageToken": "abc", "devices": ["a"]}', "next page"),
+        ('{"device": "a", "device": "b"}', "twice"),
+        ('[["a", "oslo"]]', "array of arrays"),
+    ],
+)
+def test_a_list_is_checked_like_an_import(tmp_path, text, cause):
+    (file := tmp_path / "list").write_text(text)
+
+    with pytest.raises(CommandError, match=cause):
+        names_in(file)
+
+
+@pytest.mark.parametrize(
+    ("text", "names", "warning"),
+    [
+        ("dev_eui,name\n70B3,Hall\n", ["Hall"], '"name" names the devices, not "dev_eui"'),
+        ('[{"devEui": "70B3", "name": "Hall"}]', ["Hall"], '"name" names the devices, not "devEui"'),
+        ("89014103211118500000\n", ["89014103211118500000"], "spreadsheet"),
+        ("device,more\na,true\n", ["a"], "part of an export"),
+        ('{"device": "a", "more": true}', ["a"], "part of an export"),
+        ('device,site\n="007",x\nsite,device\ny,b\n', ["007", "b"], ""),
+        ('{"things": ["a"], "nextToken": "x"}\n{"things": ["b"]}', ["a", "b"], ""),
+    ],
+)
+def test_each_doubt_gets_a_warning(tmp_path, capsys, text, names, warning):
+    (file := tmp_path / "list").write_text(text)
+
+    assert names_in(file) == names
+    said = capsys.readouterr().err
+    assert warning in said if warning else not said

@@ -117,7 +117,7 @@ def test_a_secret_that_names_its_section_is_imported_and_named():
 @pytest.mark.parametrize(
     ("text", "remark"),
     [
-        ("name,id\na,1\n", 'the column "id" names the devices; --device-column'),
+        ("name,id\na,1\n", 'the column "id" names the devices, not "name"; --device-column'),
         ("device,Version\na,3\n", "is the version of the document; --column Version "),
         ("device,more\na,false\n", "marks the last row; --column more "),
         ("device,km/h\na,3\n", "is the path desired/km/h; --column km/h 'desired/km~1h'"),
