@@ -9,9 +9,12 @@ import json
 import queue
 from contextlib import ExitStack
 
+import holdfast
 import pytest
 from awscrt.mqtt import QoS
 from awsiot import iotshadow, mqtt_connection_builder
+from holdfast._admin.clients import has_tombstone
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast_chaos.cluster.worker_process import WorkerProcess
 from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM, Mosquitto
 from holdfast_worker.destinations import Broker
@@ -175,6 +178,38 @@ def test_a_label_does_not_change_the_version_that_a_device_sees(broker, devices)
         assert meter.next("update/delta")["version"] == meter.ask("get")["version"] == 3
         devices.delete("meter")
         assert meter.next("delete/accepted")["version"] == 3
+
+
+def test_a_document_that_the_cache_has_lost_clears_nothing(cluster, broker, devices):
+    """Only `delete` does, also after the device has reported again."""
+    with cluster.connect(cluster.token, namespace="fleet") as client, Device(broker, "lost") as device:
+        devices.update("lost", {"a": 1})
+        sync = {"since": device.ask("sync")["point"], "reported": {"a": 1}}
+        client.delete("lost")
+        assert device.ask("get")["code"] == 404
+        assert ((answer := device.ask("sync", sync))["patch"], answer["full"]) == ({}, False)
+        device.next("update/documents", where=lambda it: it["current"]["state"] == {"reported": {"a": 1}})
+        assert "delete/accepted" not in dict(device.unread)
+
+        client.delete(DELETED_PREFIX)  # so no version is kept, as in a full namespace
+        devices.delete("lost")
+        client.put(DELETED_PREFIX, b"")
+        device.next("delete/accepted")
+        assert device.ask("sync", sync)["full"]
+
+
+def test_tombstones_are_found_by_many_reads_at_once(cluster, devices):
+    """The SDK would pack plain gets into columns, which do not show them."""
+
+    async def read():
+        async with holdfast.connect(
+            cluster.endpoints, api_token=cluster.token, tls=cluster.tls, namespace="fleet"
+        ) as client:
+            return await asyncio.gather(*(has_tombstone(client, key) for key in [b"gone", b"never"] * 8))
+
+    devices.update("gone", {"a": 1})
+    devices.delete("gone")
+    assert asyncio.run(read()) == [True, False] * 8
 
 
 def test_a_report_that_clears_desired_without_the_right_is_stored_alone(broker, devices):

@@ -21,7 +21,7 @@ from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.types import Level
-from holdfast.v1.cache_pb2 import CompareAndSet, Increment
+from holdfast.v1.cache_pb2 import CompareAndSet, Get, Increment, Operation
 
 MAP_POLL_S: Final = 0.1
 
@@ -145,6 +145,14 @@ def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[
 def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:
     """As the client's method, with all fields of the message. Raises ConditionFailedError."""
     return client._write(key, wire._kind(wire.TAG_INCREMENT, summand.SerializeToString()), None)
+
+
+async def has_tombstone(client: Client, key: bytes) -> bool:
+    """Whether the key is that of a deleted device. Needs feature level 7. Not for a fake."""
+    # The columns of a GetMany lack `deleted`. A get that begins with its key is never packed into them.
+    kind, level = Operation(key=key, get=Get()).SerializeToString(), Level.LINEARIZABLE
+    result, _ = await client._backend.submit(client.namespace, key, key, kind, level, client.timeout_s)
+    return bool(result.deleted)
 
 
 def call_devices(client: Client, request: Any, timeout_s: float | None = None) -> Awaitable[Any]:

@@ -18,6 +18,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from holdfast import Client, Event, EventKind, Watch
@@ -32,6 +33,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
+from holdfast_worker.mqtt.deletions import Deletions
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.records import is_unfetched
 from holdfast_worker.mqtt.revocations import Revocations
@@ -98,7 +100,7 @@ class Notices:
         revocations: Revocations,
     ) -> None:
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
-        self._revocations = revocations
+        self._revocations, self._deletions = revocations, Deletions(client)
         self._watch = self._open()
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int | bytes], _Request] = OrderedDict()
@@ -114,6 +116,7 @@ class Notices:
         return self._client.watch(with_previous=True)
 
     async def close(self) -> None:
+        self._deletions.close()
         await self._watch.aclose()
 
     async def until_watching(self) -> None:
@@ -174,6 +177,7 @@ class Notices:
             device = event.key.decode()
         except UnicodeDecodeError:
             return None
+        await self._deletions.until_checked(device)
         request = self._requests.pop((device, (event.value or b"")[:-REVISION_BYTES]), None)
         if request is None or request.change is None:
             return await self._tell_other(device, event)
@@ -198,8 +202,11 @@ class Notices:
         self._fetches.note_deletion(device)
         if before and self._requests.pop((device, -before.version), None):
             return None
-        body = f'"version":{shadows.view_of(before).version}' if before and before.version else ""
-        return self._publish(device, "delete/accepted", body)
+        if event.kind is EventKind.DELETED:
+            body = f'"version":{shadows.view_of(before).version}' if before and before.version else ""
+            announce = partial(self._publish, device, "delete/accepted", body)
+            await self._deletions.check(device, before.version if before else 0, announce)
+        return None
 
     def _tell_update(self, before: Document | None, after: Document) -> asyncio.Future[bool] | None:
         device, record = after.device, after.record

@@ -160,7 +160,7 @@ class Firmware:
             del self._open[verb]
             if verb == "get":
                 state = body.get("state", {})
-                everything = Changes(state.get("desired", {}), "", full=True)
+                everything = Changes(state.get("desired", {}), "", full="desired" in state)
                 self._apply(body.get("version", 0), everything, differs="delta" in state)
             if not self._open:
                 self.settled.set()
