@@ -803,7 +803,7 @@ type DevicesUpdateResponse struct {
 	Current *DeviceDocument `protobuf:"bytes,7,opt,name=current,proto3" json:"current,omitempty"`
 	// The session token, if the request set `with_token`.
 	Token []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
-	// True if the document has a newer version of the request's `row`, and was therefore left unchanged.
+	// True if the document has a newer version of the request's `row`. This call has then changed nothing.
 	Superseded    bool `protobuf:"varint,9,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

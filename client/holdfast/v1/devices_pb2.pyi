@@ -334,7 +334,7 @@ class DevicesUpdateResponse(_message.Message):
     token: _builtins.bytes
     """The session token, if the request set `with_token`."""
     superseded: _builtins.bool
-    """True if the document has a newer version of the request's `row`, and was therefore left unchanged."""
+    """True if the document has a newer version of the request's `row`. This call has then changed nothing."""
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
         """What the update changed. Absent if `repeated` is true."""
