@@ -396,8 +396,8 @@ async def test_repeated_headers_mean_the_same_as_the_first_time(node, more):
     calls = [node.connection_of(client).grpc.h2.streams[number] for number in numbers]
 
     plain, first, repeated, plain_again = (
-        (call.caller.claim, call.traceparent, call.encoding, call.metadata and call.metadata[:2],
-         call.is_repeated, call.is_forwarded)
+        (call.caller.claim, call.traceparent, call.encoding, call.idempotency_key,
+         call.metadata and call.metadata.namespace, call.is_repeated, call.is_forwarded)
         for call in calls
     )  # fmt: skip
     assert (repeated, plain_again) == (first, plain)

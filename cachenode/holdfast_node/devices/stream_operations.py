@@ -27,6 +27,7 @@ from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
 
+_LABELS = {kind: f"Devices/{method}" for kind, method in KINDS.items()}
 _WAITED_MS_MAX = 2**32 - 1
 
 
@@ -81,11 +82,11 @@ class StreamOperations:
             response = views.response(document, call.view)
         except HoldfastError:
             return None
-        self._context.traffic.called("Devices/Get", self._context.now() - frame.began)
+        self._context.traffic.called(_LABELS["get_device"], self._context.now() - frame.began)
         return response.SerializeToString()
 
     def _finish(self, kind: str, call: Call, done: Done, outcome: Any, origin: Origin | None) -> None:
-        self._context.traffic.called(f"Devices/{KINDS[kind]}", self._context.now() - call.began)
+        self._context.traffic.called(_LABELS[kind], self._context.now() - call.began)
         if isinstance(outcome, HoldfastError):
             done(outcome.with_traceback(None), origin)
         elif isinstance(outcome, Exception):

@@ -12,8 +12,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-import msgspec
-
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.errors import InvalidError, Reason
 
@@ -36,7 +34,6 @@ _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
     None, json.JSONEncoder().default, json.encoder.encode_basestring, None, ":", ",", False, False, True
 )
-_decode_stored: Final = msgspec.json.Decoder().decode
 
 
 def dumps(value: object) -> str:
@@ -46,8 +43,10 @@ def dumps(value: object) -> str:
 
 def loads(text: str) -> Any:
     """Reads what `dumps` wrote. Raises ValueError."""
+    import msgspec  # help pages import this module, and must stay quick
+
     try:
-        return _decode_stored(text)
+        return msgspec.json.decode(text)
     except msgspec.DecodeError as problem:
         raise ValueError(str(problem)) from None
 
