@@ -425,10 +425,8 @@ def test_device_settings_are_updated_and_deleted_under_a_condition(fleet, cluste
     assert [fleet("device_delete", device=key) for _ in range(2)] == [True, False]
 
 
-def test_a_device_keeps_the_newest_version_of_its_row(name, fleet, key):
-    if name == "python":
-        pytest.skip("the SDK's driver has no calls for rows")
-
+@packages
+def test_a_device_keeps_the_newest_version_of_its_row(fleet, key):
     def stored():
         desired = fleet("device_get_desired", device=key, level="SESSION")
         return json.loads(desired), fleet("device_get", device=key).get("row_version", "")

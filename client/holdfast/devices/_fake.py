@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
+from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
-from holdfast._shared.documents.store import DELETED_PREFIX, read_bridge_run
+from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of

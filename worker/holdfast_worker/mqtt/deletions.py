@@ -13,7 +13,7 @@ from typing import Final
 
 from holdfast import Client, Level
 from holdfast._admin.clients import cluster_of, has_tombstone
-from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast.errors import HoldfastError
 
 TOMBSTONES_LEVEL: Final = 7

@@ -8,7 +8,7 @@ import gc
 from typing import Final
 
 from holdfast._admin.jobs import Jobs
-from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.destinations import Broker

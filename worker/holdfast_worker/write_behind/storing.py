@@ -9,7 +9,8 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
-from holdfast._shared.documents.store import DELETED_PREFIX, SCHEMA_KEY
+from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.retry import NOT_YET
 from holdfast.errors import Reason
 

@@ -30,7 +30,7 @@ from operator import add
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.consumers import DISCARDED
-from holdfast._shared.documents.document import DEFLATED, PLAIN
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.retry import NOT_YET
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import confirmation, flat, intents, marks, patches
 from holdfast._shared.documents.home import LOW_BITS, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
@@ -21,7 +22,6 @@ from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
-PLAIN, DEFLATED = b"\xffD\x01", b"\xffD\x02"
 DEFLATE_BYTES: Final = range(256, 4097)
 """Records of these sizes are compressed, because `reported` mostly repeats `desired`.
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents import connections
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
@@ -18,12 +19,6 @@ from holdfast.v1.devices_pb2 import DeviceConnection, DeviceDocument
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
-DELETED_PREFIX: Final = b"\xffdeleted/"
-"""Followed by a device's name: the key that keeps the last version of its deleted document.
-
-Such keys are written only if the key without a name exists, which an MQTT bridge writes. Programs that watch
-other namespaces expect no key but SCHEMA_KEY beside the names of devices.
-"""
 BRIDGE_KEY: Final = DELETED_PREFIX + b"\xffbridge"
 """Exists while a bridge follows its broker's log: see connections.py. Programs already skip this prefix."""
 DELETED_MS: Final = 48 * 3600_000

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
-from holdfast._shared.documents import document
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.row_json import (
     AS_BASE64,
     AS_TEXT,
@@ -35,7 +35,7 @@ from holdfast_worker.write_behind.values.json_values import (
     python_json_text,
 )
 
-_DOCUMENT: Final = (document.PLAIN, document.DEFLATED)
+_DOCUMENT: Final = (PLAIN, DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)
 _BAD_ESCAPE: Final = re.compile(rb"%(?!2F|25)")
 _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose", "hex uuid")
