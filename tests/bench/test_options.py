@@ -18,8 +18,8 @@ def test_every_row_can_be_measured():
     assert set(ROWS) == set(SINGLE) | set(SHARED)
 
 
-def test_the_missions_load_comes_first():
-    assert options_of([]).rows[:8] == options_of(["--rows", "mission"]).rows
+def test_the_device_rows_come_first_and_then_the_missions_load_on_keys():
+    assert options_of([]).rows[:13] == options_of(["--rows", "devices,desired,reporting,mission"]).rows
 
 
 def test_only_a_complete_run_is_published():

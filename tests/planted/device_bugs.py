@@ -18,8 +18,9 @@ EDITS = {
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
     "blind-write": Edit(
         STORE,
-        "swap.revision, swap.ends_with_revision = document.key_revision,",
-        "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
+        "    operation = compare_and_set(document)\n",
+        "    operation = compare_and_set(document)\n"
+        "    operation.compare_and_set.revision = (await store.read(document.device.encode()))[1]\n",
     ),
     "stale-read": Edit(
         "holdfast_node.devices.store",

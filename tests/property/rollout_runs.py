@@ -59,9 +59,6 @@ class Keys:
         found = await self.ask(cache_pb2.Operation(sequence=1, key=key, get={}))
         return found.value, found.revision
 
-    async def peek(self, _key):
-        return b"", 0
-
     async def ask(self, operation):
         is_swap = operation.HasField("compare_and_set")
         await asyncio.sleep(self.delay() if self.delay and is_swap else 0)

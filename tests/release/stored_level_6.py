@@ -12,8 +12,8 @@ import holdfast
 import pytest
 from google.protobuf.json_format import MessageToDict
 from holdfast._shared.documents.connections import RUN
-from holdfast._shared.documents.document import unpacked
 from holdfast._shared.documents.store import BRIDGE_KEY
+from holdfast._shared.documents.stored import unpacked
 from holdfast.v1 import devices_pb2
 from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from holdfast.keys import KeyRange
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from msgspec import Struct
 
 from holdfast_node import limits
@@ -116,12 +117,20 @@ class MirrorStep(NamedTuple):
 
 
 class DeviceCall(Struct, frozen=True, gc=False):
-    """A device operation of a frame: its bytes, and what is needed to answer a get from its key's value."""
+    """A device operation of a frame: its bytes, and what is needed to answer it.
+
+    Attributes:
+        namespace, device, view: of a get that is answered from its key's value.
+        update: the request of an update that may travel as a compare-and-set.
+        result: the encoded Result, once that has succeeded.
+    """
 
     data: bytes
     namespace: str = ""
     device: str = ""
     view: int = 0
+    update: DevicesUpdateRequest | None = None
+    result: bytes = b""
 
 
 class Columns(Struct, frozen=True):

@@ -10,7 +10,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.documents import methods
+from holdfast._shared.documents import checks, methods
 from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import BusyError, HoldfastError, Reason, error
@@ -18,12 +18,12 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices import levels, repeats
+from holdfast_node.devices import levels, repeats, schemas
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
-from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
+from holdfast_node.devices.store import UNKNOWN_AGE_MS, ClusterStore, Shared
 from holdfast_node.feature_levels import (
     DEVICE_CREDENTIALS_LEVEL,
     DEVICES_LEVEL,
@@ -66,7 +66,8 @@ class DevicesService:
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(context, gateway, {}, asyncio.Lock(), set(), {})
+        self.schemas = schemas.Schemas(context.now)
+        self._shared = Shared(context, gateway, self.schemas, asyncio.Lock(), set(), {})
         self._signals = Signals(context, forwarder)
         self._watch_prefix = WatchService(context, forwarder).watch_prefix
         # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
@@ -111,16 +112,28 @@ class DevicesService:
         """Raises HoldfastError. Returns whether the caller is only let in as the device."""
         context = self._context
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
-        methods.check_request(request)
+        checks.check_request(request)
         is_device = context.gate.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        self.check_namespace(
+        self._check_namespace(
             namespace, DEVICE_CREDENTIALS_LEVEL if is_device and caller.device else DEVICES_LEVEL
         )
         return is_device
 
-    def check_namespace(self, namespace: str, level: int = DEVICES_LEVEL) -> None:
+    def names_of(self, namespace: str, level: int = DEVICES_LEVEL) -> tuple[str, ...]:
+        """What an operation of a frame may give as its namespace. Nothing, if that cannot keep devices."""
+        try:
+            self._check_namespace(namespace, level)
+        except HoldfastError:
+            return ()
+        return "", namespace
+
+    def is_writing(self, namespace: str, device: str) -> bool:
+        """Whether a call of this node is changing the device's document."""
+        return (namespace, device) in self._locks
+
+    def _check_namespace(self, namespace: str, level: int) -> None:
         """Raises INVALID if it cannot keep devices, or the cluster is below the feature level."""
         if self._context.feature_level < level:
             raise messages.invalid(
@@ -148,7 +161,7 @@ class DevicesService:
         is_recorded = self._context.gate.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
             response = await methods.set_schema(self.store(request.namespace, call), request)
-        await asyncio.sleep(1.1 * SCHEMA_VALID_S)
+        await asyncio.sleep(1.1 * schemas.VALID_S)
         return response
 
     def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:

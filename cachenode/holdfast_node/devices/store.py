@@ -19,8 +19,8 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 from msgspec.structs import replace
 
-from holdfast_node.cache.operations import found
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
+from holdfast_node.devices.schemas import Schemas
 from holdfast_node.feature_levels import (
     CONNECTIONS_LEVEL,
     DEVICE_SEARCH_LEVEL,
@@ -35,8 +35,6 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Asked, for_gets
 from holdfast_node.shard.origin import Origin
 
-SCHEMA_VALID_S: Final = 0.5
-"""From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
 RUN_VALID_S, RUN_PATIENCE_S, RUN_RETRY_S = 0.5, 1.0, 5.0
 """The key of the bridge may be in another shard, whose failure must not hold up the reads of documents."""
 CONFLICT_PAUSE_S: Final = 0.004
@@ -50,15 +48,14 @@ class Shared(NamedTuple):
     """What all calls use.
 
     Attributes:
-        schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
         scanning: the calls that wait for a scan, or for their turn to start one.
-        runs: of the bridges, as `schemas`.
+        runs: of the bridges by namespace, each with the time until which it is valid.
     """
 
     context: NodeContext
     gateway: Gateway
-    schemas: dict[str, tuple[float, str]]
+    schemas: Schemas
     large: asyncio.Lock
     scanning: set[ClusterStore]
     runs: dict[str, tuple[float, int]] = {}  # noqa: RUF012 - the service gives its own
@@ -172,15 +169,6 @@ class ClusterStore:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
 
-    async def peek(self, key: bytes) -> tuple[bytes, int]:
-        shard = self._context.routing.locate(self._namespace, place := self.place_of(key))
-        if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
-            return b"", 0
-        self.now_ms, self._answered_at = self._context.stamp_ms(shard), self._context.now()
-        result = found(shard.state.buckets.get(place), self.now_ms)
-        await self.make_way(len(result.value or b""))
-        return result.value or b"", result.revision
-
     async def read_at(self, key: bytes, asked: Asked, mirror: Mirror) -> tuple[bytes, int]:
         """As `read`, at any level. mirror: as in `is_from_primary`."""
         step = self._step()
@@ -227,12 +215,12 @@ class ClusterStore:
         return result
 
     async def schema(self) -> str:
-        now, (until, text) = self._context.now(), self._schemas.get(self._namespace, (0.0, ""))
-        if now >= until:
+        if (text := self._schemas.get(self._namespace)) is None:
+            now = self._context.now()
             text = (await methods.get_schema(self)).schema
             if text:
                 await schema.prepare(text, self.take_turn)
-            self._schemas[self._namespace] = now + SCHEMA_VALID_S, text
+            self._schemas.put(self._namespace, text, now)
         if text:
             self._rules = text
             await self.make_way(0)

@@ -9,6 +9,7 @@ from typing import Any
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import views
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.stored import StoredDocument
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
@@ -16,13 +17,14 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import DeviceCall, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.devices import repeats
+from holdfast_node.devices.prepared_updates import FrameUpdater, UnderWay
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES, is_from_primary
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
-from holdfast_node.rpc.cache.device_operations import KINDS, Done
+from holdfast_node.rpc.cache.device_operations import KINDS, Done, Reader
 from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
@@ -37,6 +39,7 @@ class StreamOperations:
     def __init__(self, context: NodeContext, service: DevicesService) -> None:
         self._context = context
         self._service = service
+        self._under_way: UnderWay = {}
 
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
         kind = operation.WhichOneof("kind") or ""
@@ -61,29 +64,11 @@ class StreamOperations:
             )
         self._service.enter(KINDS[kind], request, call, partial(self._finish, kind, call, done))
 
-    def response_to_get(self, frame: Batch, op: Op, found: OpResult, origin: Origin) -> bytes | None:
-        """Leaves to `start` every refusal, and all that must write, wait or read another key."""
-        service, namespace, call, value = self._service, frame.namespace, op.feature, found.value or b""
-        assert isinstance(call, DeviceCall), "it is the get of a device"
-        if (
-            call.namespace not in ("", namespace)
-            or len(op.key) > DEVICE_BYTES_MAX
-            or len(value) > LARGE_BYTES
-        ):
-            return None
-        if not is_from_primary(origin, op.level, service.mirror_of(namespace)):
-            return None
-        try:
-            service.check_namespace(namespace)
-            views.check(call.view)
-            document = Document(call.device, value, found.revision, origin.stamp_ms, service.home(namespace))
-            if document.has_leapt or views.needs_bridge_run(document, call.view):
-                return None
-            response = views.response(document, call.view)
-        except HoldfastError:
-            return None
-        self._context.traffic.called(_LABELS["get_device"], self._context.now() - frame.began)
-        return response.SerializeToString()
+    def reader(self, frame: Batch) -> Reader:
+        return _Reader(self._context, self._service, frame)
+
+    def updater(self, frame: Batch) -> FrameUpdater:
+        return FrameUpdater(self._context, self._service, self._under_way, frame)
 
     def _finish(self, kind: str, call: Call, done: Done, outcome: Any, origin: Origin | None) -> None:
         self._context.traffic.called(_LABELS[kind], self._context.now() - call.began)
@@ -96,3 +81,36 @@ class StreamOperations:
         else:
             getattr(result := pb.Result(), kind).CopyFrom(outcome)
             done(result, origin)
+
+
+class _Reader:
+    """Implements `Reader`. Refusals, and gets that must write or read another key, are left to `start`."""
+
+    def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
+        self._names = service.names_of(frame.namespace)
+        self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
+        self._count = partial(context.traffic.called, _LABELS["get_device"], context.now() - frame.began)
+
+    def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
+        value = found.value or b""
+        if (
+            call.namespace not in self._names
+            or len(op.key) > DEVICE_BYTES_MAX
+            or len(value) > LARGE_BYTES
+            or not is_from_primary(origin, op.level, self._mirror)
+        ):
+            return None
+        try:
+            response = views.copied(StoredDocument(call.device, value, found.revision, self._home), call.view)
+            if response is None:
+                document = Document(call.device, value, found.revision, origin.stamp_ms, self._home)
+                if document.has_leapt or views.needs_bridge_run(document, call.view):
+                    return None
+                response = views.response(document, call.view)
+        except HoldfastError:
+            return None
+        except Exception:  # anyone who may write the key can forge a document, which must not end the stream
+            log.exception("devices.failed operation=get_device")
+            return None
+        self._count()
+        return response.SerializeToString()

@@ -61,6 +61,11 @@ def device_result(sequence: int, response: bytes) -> bytes:
     return b"".join((b"\x08", varint(sequence), b"\x7a", varint(len(response)), response))
 
 
+def update_result(sequence: int, response: bytes) -> bytes:
+    """The same for an `update_device`."""
+    return b"".join((b"\x08", varint(sequence), b"\x82\x01", varint(len(response)), response))
+
+
 @lru_cache(1)  # one error often refuses a whole frame
 def _error_field(problem: HoldfastError) -> bytes:
     return pb.Result(error=messages.error_message(problem)).SerializeToString()

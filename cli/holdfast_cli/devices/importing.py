@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any, Final
 
 from holdfast._admin.clients import call_devices
-from holdfast._shared.documents import methods, patches
+from holdfast._shared.documents import checks, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import may_pass
 from holdfast.client import Client
@@ -245,7 +245,7 @@ class Import:
             except HoldfastError as problem:
                 # From an earlier release, or from a node beside one.
                 if isinstance(problem, MethodNotSupportedError) or problem.field == "document":
-                    raise methods.unfinished_upgrade("device import") from None
+                    raise checks.unfinished_upgrade("device import") from None
                 raise
 
     async def _store(self, client: Client, request: pb.DevicesImportRequest) -> None:

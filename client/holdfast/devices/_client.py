@@ -13,7 +13,7 @@ from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterati
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.binding import Binding
 from holdfast._shared import system
-from holdfast._shared.documents import listing, methods, patches
+from holdfast._shared.documents import checks, listing, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
@@ -355,7 +355,7 @@ class Devices:
 
     def _completed(self, request: Any) -> Any:
         self._client._home.check()
-        methods.check_request(request)
+        checks.check_request(request)
         request.namespace = self._client.namespace
         return request
 

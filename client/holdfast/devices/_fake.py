@@ -87,10 +87,6 @@ class FakeDevices:
         self.found_tombstone = not found.revision and key in self._backend.tombstones
         return found.value, found.revision
 
-    async def peek(self, key: bytes) -> tuple[bytes, int]:
-        del key
-        return b"", 0
-
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
         if self._backend.is_evicting:
             raise invalid("namespace", "evicts keys, so it would lose devices: leave out evicts=True")

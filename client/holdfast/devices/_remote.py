@@ -25,7 +25,8 @@ from holdfast._session.device_call import DeviceCall, OlderNodeError
 from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import retry, system
-from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
+from holdfast._shared.documents.checks import new_field, unfinished_upgrade
+from holdfast._shared.documents.methods import WRITES
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of

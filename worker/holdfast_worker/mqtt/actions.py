@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from holdfast._admin.clients import call_devices
 from holdfast._shared import retry
-from holdfast._shared.documents import methods, patches
+from holdfast._shared.documents import checks, patches
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.jobs.records import now_ms
@@ -137,7 +137,7 @@ class Actions:
 
     async def _sync(self, address: Address, request: Request) -> str:
         sync = pb.DevicesSyncRequest(device=address.device, since=request.since)
-        methods.check_request(sync)  # before the report is stored
+        checks.check_request(sync)  # before the report is stored
         if request.state:
             await self._store(address, request)
         answer = await self._call(sync)
@@ -149,7 +149,7 @@ class Actions:
 
     async def _store(self, address: Address, request: Request) -> _Stored:
         device = address.device
-        methods.check_request(pb.DevicesGetRequest(device=device))
+        checks.check_request(pb.DevicesGetRequest(device=device))
         if "desired" in request.state:
             await self._notices.until_offered(device)
         while True:

@@ -41,7 +41,7 @@ from holdfast_node.cache.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.encoding.plain import decode_plain, get_template
+from holdfast_node.cache.encoding.plain import decode_plain, device_get_template, get_template
 from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
@@ -448,16 +448,23 @@ def _decode_device_call(sequence: int, message: pb.Operation, data: bytes, units
     return Op(sequence, DEVICE_CALL, key, feature=DeviceCall(data))
 
 
+def _decode_update_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
+    request = message.update_device
+    check_device_operation("update_device", message, request)
+    key = _place("device", request.device.encode(), units)
+    return Op(sequence, DEVICE_CALL, key, feature=DeviceCall(data, update=request))
+
+
 def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
     """A get that asks for nothing but the document is a GET of the device's key."""
     request = message.get_device
-    if request.fetch or request.with_token or request.token:
-        return _decode_device_call(sequence, message, data, units)
     check_device_operation("get_device", message, request)
+    if (template := device_get_template(request)) is None:
+        return _decode_device_call(sequence, message, data, units)
     call = DeviceCall(data, request.namespace, request.device, request.view)
-    level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
-    key = _place("device", call.device.encode(), units)
-    return Op(sequence, GET, key, level=level, bound_ms=bound_ms, feature=call)
+    return replace(
+        template, sequence=sequence, key=_place("device", call.device.encode(), units), feature=call
+    )
 
 
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
@@ -520,6 +527,6 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "confirm": _decode_confirm,
     "mirror_step": _decode_mirror_step,
     "get_device": _decode_get_device,
-    "update_device": _decode_device_call,
+    "update_device": _decode_update_device,
     "delete_device": _decode_device_call,
 }

@@ -1,10 +1,11 @@
-"""Decodes gets and plain puts straight from their bytes. Protobuf's objects would cost more than their work.
+"""Decodes frequent operations straight from their bytes. Protobuf's objects cost more than their work.
 
-A put is *plain* if it has a value, and no other option than a time to live. This module knows only the
-shortest encoding, with the fields in their order, and operations.py decodes all other bytes.
+These are gets, puts with no other option than a time to live, and the gets and writes of device documents.
+This module knows only the shortest encoding, with the fields in their order, and operations.py decodes all
+other bytes.
 
 tests/property/test_decoding.py compares it with protobuf.
-Source: Operation, Get and Put in proto/holdfast/v1/cache.proto.
+Source: Operation, Get, Put and CompareAndSet in proto/holdfast/v1/cache.proto.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from typing import Final
 from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.revised import REVISION_BYTES
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.devices_pb2 import DevicesGetRequest
 from msgspec.structs import replace
 
 from holdfast_node.cache.bounds import DecodeError, check_known, checked_level
-from holdfast_node.cache.op import GET, PUT, Op
+from holdfast_node.cache.op import COMPARE_AND_SET, GET, PUT, DeviceCall, Op
 from holdfast_node.limits import KEY_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX
 
 _NUMBER: Final = rb"([\x80-\xff]{0,8}[\x01-\x7f])"  # 1 to 2^63 - 1
@@ -31,10 +34,25 @@ _match_before_key = re.compile(rb"\x08" + _NUMBER + rb"\x12" + _SIZE).match
 # Operation.not_after_ms, and the sizes of Operation.put and Put.value
 _match_before_value = re.compile(rb"\x18" + _NUMBER + rb"\x4a" + _SIZE + rb"\x0a" + _SIZE).match
 _match_ttl = re.compile(rb"\x10" + _NUMBER).fullmatch
+# Operation.not_after_ms, the size of Operation.compare_and_set, its revision, and the size of its value
+_match_before_document = re.compile(
+    rb"\x18" + _NUMBER + rb"\x5a" + _SIZE + rb"\x08" + _NUMBER + rb"\x12" + _SIZE
+).match
+_ENDS_WITH_REVISION: Final = b"\x20\x01"
+# Operation.sequence, and the sizes of Operation.get_device and its device
+_match_before_device = re.compile(rb"\x08" + _NUMBER + rb"\xca\x01" + _SIZE + rb"\x12" + _SIZE).match
 
+_VIEWS: Final = frozenset(DevicesGetRequest.View.values())
 _FREQUENT_MAX: Final = 2048
 _GET_TAG: Final = 0x42  # of Operation.get
 _GET_BYTES_MAX: Final = 16
+
+
+def _number(encoded: bytes) -> int:
+    number = 0
+    for byte in encoded[::-1]:
+        number = number << 7 | byte & 127
+    return number
 
 
 class _FrequentNumbers(dict[bytes, int]):
@@ -43,10 +61,7 @@ class _FrequentNumbers(dict[bytes, int]):
     def __missing__(self, encoded: bytes) -> int:
         if len(self) >= _FREQUENT_MAX:
             self.clear()
-        number = 0
-        for byte in encoded[::-1]:
-            number = number << 7 | byte & 127
-        self[encoded] = number
+        number = self[encoded] = _number(encoded)
         return number
 
 
@@ -54,9 +69,9 @@ _frequent: Final = _FrequentNumbers()
 
 
 def decode_plain(data: bytes, units: Units | None) -> Op | None:
-    """Returns a valid get or plain put, and None for anything else."""
+    """Returns a valid operation of a frequent kind, and None for anything else."""
     if (head := _match_before_key(data)) is None:
-        return None
+        return _decode_device_get(data, units)
     encoded_sequence, key_size = head.groups()
     size, key_at = len(data), head.end()
     key_end = key_at + _frequent[key_size]
@@ -92,7 +107,7 @@ def _decode_template(encoded: bytes) -> Op | None:
 def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
     """Returns the operation, if the bytes after the key are those of a plain put."""
     if (put := _match_before_value(data, key_end)) is None:
-        return None
+        return _decode_document_write(sequence, key, data, key_end)
     not_after, put_size, value_size = put.groups()
     size, value_at = len(data), put.end()
     value_end = value_at + _frequent[value_size]
@@ -104,3 +119,64 @@ def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | No
         if ttl is None or not TTL_MS_MIN <= (ttl_ms := _frequent[ttl[1]]) <= TTL_MS_MAX:
             return None
     return Op(sequence, PUT, key, _frequent[not_after], crc32(data), data[value_at:value_end], ttl_ms)
+
+
+def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
+    """Returns the operation, if the bytes after the key are those of a compare-and-set by Devices."""
+    if (write := _match_before_document(data, key_end)) is None:
+        return None
+    not_after, write_size, revision, value_size = write.groups()
+    value = data[write.end() : -len(_ENDS_WITH_REVISION)]
+    if (
+        write.end(2) + _frequent[write_size] != len(data)
+        or not REVISION_BYTES <= _frequent[value_size] == len(value) <= VALUE_BYTES_MAX
+        or not data.endswith(_ENDS_WITH_REVISION)
+    ):
+        return None
+    return Op(
+        sequence, COMPARE_AND_SET, key, _frequent[not_after], crc32(data), value, 0, _number(revision),
+        ends_with_revision=True,
+    )  # fmt: skip
+
+
+def _decode_device_get(data: bytes, units: Units | None) -> Op | None:
+    """Returns the operation, if it is the get of a device with no other options than a level and a view."""
+    if (head := _match_before_device(data)) is None:
+        return None
+    sequence, get_size, name_size = head.groups()
+    size, name_at = len(data), head.end()
+    name_end = name_at + _frequent[name_size]
+    name = data[name_at:name_end]
+    if (
+        head.end(2) + _frequent[get_size] != size
+        or not 0 <= size - name_end <= _GET_BYTES_MAX
+        or len(name) > KEY_BYTES_MAX
+        or not name.isascii()
+        or (options := _decode_device_options(data[name_end:])) is None
+    ):
+        return None
+    template, view = options
+    key = name if units is None else units.placed(name)
+    return replace(
+        template, sequence=_number(sequence), key=key, feature=DeviceCall(data, "", name.decode(), view)
+    )
+
+
+def device_get_template(request: DevicesGetRequest) -> Op | None:
+    """As `get_template`. None: the request needs more than the get of the device's key."""
+    if request.fetch or request.with_token or request.token or request.view not in _VIEWS:
+        return None
+    level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
+    return Op(0, GET, b"", level=level, bound_ms=bound_ms)
+
+
+@lru_cache(maxsize=256)
+def _decode_device_options(encoded: bytes) -> tuple[Op, int] | None:
+    """Returns the template and the view, if the bytes set only a valid level and view."""
+    try:
+        given = DevicesGetRequest.FromString(encoded)
+        known = DevicesGetRequest(level=given.level, bound_ms=given.bound_ms, view=given.view)
+        template = device_get_template(known) if known.SerializeToString() == encoded else None
+    except (WireError, DecodeError):
+        return None
+    return None if template is None else (template, known.view)

@@ -1,7 +1,6 @@
 """What a stream needs from the service Devices, and which operations it leaves to that service.
 
-In a session, the get of a device travels as the get of its key, and its result is made from the key's value.
-Whatever needs more than that one read goes through relay.py, which keeps the order of each device.
+device_router.py decides which way each operation of a session takes.
 """
 
 from __future__ import annotations
@@ -11,8 +10,9 @@ from typing import Final, Protocol
 
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 
-from holdfast_node.cache.op import Op
+from holdfast_node.cache.op import DeviceCall, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.call import Call
@@ -25,11 +25,48 @@ Done = Callable[[pb.Result | HoldfastError, Origin | None], None]
 """Receives the outcome, and the origin of the latest answer about the device's key, if there was one."""
 
 
+class Reader(Protocol):
+    """Answers the gets of one frame."""
+
+    def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
+        """Encodes the response from the value of the device's key. None: the operation needs `start`."""
+
+
+class Prepared(Protocol):
+    """An update that was computed from the leader's copy of its document.
+
+    Attributes:
+        data, op: the compare-and-set that stores it, and thereby proves that the copy was current.
+    """
+
+    data: bytes
+    op: Op
+
+    def end(self) -> None:
+        """Call it once, when the compare-and-set has any outcome."""
+
+    def result(self, revision: int) -> bytes:
+        """Encodes the Result, after the compare-and-set has succeeded with this revision."""
+
+
+class Updater(Protocol):
+    """Prepares the updates of one frame."""
+
+    def wait(self, op: Op, then: Callable[[], None]) -> bool:
+        """Returns whether the update should wait for a prepared one of its device, whose end calls `then`."""
+
+    def prepare(self, op: Op, request: DevicesUpdateRequest) -> Prepared | None:
+        """None: the operation needs `start`."""
+
+
 class DeviceOperations(Protocol):
     """Carries out the device operations of streams."""
 
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
         """Authorizes the operation and starts it. Raises HoldfastError."""
 
-    def response_to_get(self, frame: Batch, op: Op, found: OpResult, origin: Origin) -> bytes | None:
-        """Encodes the response from the value of the device's key. None: the operation needs `start`."""
+    def reader(self, frame: Batch) -> Reader:
+        """Checks what the gets of a frame share. The result is valid until other work of the node runs."""
+
+    def updater(self, frame: Batch) -> Updater:
+        """The same for its updates."""

@@ -23,17 +23,17 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, decode_each
-from holdfast_node.cache.op import GET, PUT_MANY, DeviceCall, Op, row_count
+from holdfast_node.cache.op import PUT_MANY, Op, row_count
 from holdfast_node.quotas.tenants.queue import Piece, Queue
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages
 from holdfast_node.requests.batch import Batch, Reply, refusable, timed
-from holdfast_node.requests.call import Call, too_old
+from holdfast_node.requests.call import too_old
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.queued import QueuedBatch
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.cache.device_router import DeviceRouter, Stream
 from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -41,12 +41,9 @@ COLUMNS_PIECES_MAX: Final = 4
 """Columns that are larger than this many pieces of a low limit are divided."""
 
 
-class Owner(Protocol):
+class Owner(Stream, Protocol):
     """The stream of a frame."""
 
-    context: NodeContext
-    executor: Executor
-    call: Call
     caller: Caller
     session: bytes
 
@@ -70,7 +67,7 @@ class Frame(Batch):
     """
 
     __slots__ = (
-        "_failed", "_owner", "_pieces", "_relayed_keys", "_rows", "has_columns", "has_passed_queue", "left",
+        "_devices", "_failed", "_owner", "_pieces", "_rows", "has_columns", "has_passed_queue", "left",
         "order", "pays_for_bytes", "position", "queue", "size_bytes", "tenant", "waiting", "working",
     )  # fmt: skip
     queue: Queue
@@ -97,7 +94,7 @@ class Frame(Batch):
         self.waiting: QueuedBatch[bytes] | None = None
         self.order: KeyOrder[Any] | None = None
         self.has_passed_queue = not raw.forward
-        self._relayed_keys: set[bytes] = set()
+        self._devices: DeviceRouter | None = None
         self._owner = owner
         self._rows = 0  # of the operations that have started
         self._pieces: list[tuple[Piece, int]] = []  # each with the number of operations after it
@@ -125,36 +122,23 @@ class Frame(Batch):
         # The rows that a node forwards are independent calls, so they may be refused as a whole.
         if self.has_columns and not self.caller.has_node_secret:
             self._take_apart(data, ops)
+        self.working += rows
+        context.hold(self.tenant, rows, 0)
         if has_features:
-            rows -= self._relay_device_calls(data, ops)
-        if ops:
-            self.working += rows
-            context.hold(self.tenant, rows, 0)
-            self._owner.executor.run(self, data, ops)
+            self._devices = self._devices or DeviceRouter(self._owner, self, self)
+            self._devices.route(data, ops)
+        elif ops:
+            self.execute(data, ops)
 
-    def _relay_device_calls(self, data: list[bytes], ops: list[Op | DecodeError]) -> int:
-        """Moves the device operations that are more than a get of a key to the relay. Returns how many.
+    def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+        """Passes operations that `run` has counted to the executor."""
+        self._owner.executor.run(self, data, ops)
 
-        A get must follow an earlier write of its device there. And only Devices can decide whether a caller
-        without the permission for the key may read the document, as the device itself.
-        """
-        context, relayed, kept = self._owner.context, [], []
-        readable = self.caller.usable(self.namespace).read if context.gate.is_active else (b"",)
-        skip = context.key_offset(self.namespace)
-        for at, op in enumerate(ops):
-            if (
-                type(op) is Op
-                and type(op.feature) is DeviceCall
-                and (op.kind != GET or op.key in self._relayed_keys or not op.key.startswith(readable, skip))
-            ):
-                self._relayed_keys.add(op.key)
-                relayed.append(data[at])
-            else:
-                kept.append(at)
-        if relayed:
-            data[:], ops[:] = [data[at] for at in kept], [ops[at] for at in kept]
-            self._owner.relay(self, relayed)
-        return len(relayed)
+    def relay(self, operations: Sequence[bytes]) -> None:
+        """Passes them to the relay instead, which counts them itself."""
+        self.working -= len(operations)
+        self._owner.context.hold(self.tenant, -len(operations), 0)
+        self._owner.relay(self, operations)
 
     def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Divides a PutMany whose rows have different fates: its refusal would let later writes overtake."""
@@ -188,6 +172,8 @@ class Frame(Batch):
     def mark_sent(self, operations: int) -> None:
         """Counts results that have been sent, and ends pieces by that number."""
         self.left -= operations
+        if not self.left:
+            self._devices = None  # it refers to this frame
         while self._pieces and self.left <= self._pieces[0][1]:
             self.queue.end(self._pieces.pop(0)[0])
 

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from holdfast._shared.documents import methods, patches, schema
+from holdfast._shared.documents import checks, patches, schema
 from holdfast._shared.documents.document import SECTIONS
 from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
 from holdfast.errors import HoldfastError
@@ -88,7 +88,7 @@ class Staging:
 
     def _request(self, entry: Entry) -> pb.DevicesImportRequest:
         request, version = pb.DevicesImportRequest(device=entry.name), entry.version
-        methods.check_request(request)
+        checks.check_request(request)
         if entry.name != entry.name.strip():
             self._remark("names that begin or end with blanks keep them")
         if isinstance(version, str | float) and re.fullmatch(r"[0-9]{1,10}(\.0)?", str(version)):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import binascii
 import hashlib
 import math
 import operator
@@ -11,26 +10,22 @@ import zlib
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import confirmation, flat, intents, marks, patches
 from holdfast._shared.documents.home import LOW_BITS, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast._shared.documents.stored import DEFLATE_BYTES, StoredDocument
+from holdfast.errors import Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
-DEFLATE_BYTES: Final = range(256, 4097)
-"""Records of these sizes are compressed, because `reported` mostly repeats `desired`.
-
-Larger ones are not: a node estimates its work from the stored size.
-"""
 SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
 """A Sync that changes nothing is written at most once in this time."""
 RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
+DEFLATE_RECEIPTS_MAX: Final = 8
+"""A document with more is not compressed: it is written often, and receipts are mostly random bytes."""
 SEQUENCE_MS: Final = 600_000
 """After this time a lower sequence counts again, so a device whose clock was set back is not locked out."""
 TRANSIT_MS: Final = 1000
@@ -38,18 +33,7 @@ TRANSIT_MS: Final = 1000
 LEAP: Final = 1_000_000
 """Of a copy whose version is ahead of its age."""
 _ID: Final = operator.attrgetter("id")
-_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
-
-
-def unpacked(value: bytes) -> bytes:
-    data = value[len(PLAIN) :]
-    if value.startswith(DEFLATED):
-        unpacker = zlib.decompressobj(-12)
-        data = unpacker.decompress(data, DEFLATE_BYTES.stop)
-        if not unpacker.eof:
-            raise DecodeError
-    return data
 
 
 def _wrapped(version: int) -> int:
@@ -70,7 +54,7 @@ def receipt_id(request_id: str) -> int:
     return int.from_bytes(hashlib.blake2s(request_id.encode(), digest_size=8).digest())
 
 
-class Document:
+class Document(StoredDocument):
     """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
 
     Attributes:
@@ -80,28 +64,18 @@ class Document:
         has_leapt: its version follows from its age, so each read gives a higher one until it is written.
     """
 
-    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = _is_withheld = False
+    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
     ) -> None:
-        """Raises WRONG_TYPE if the key has another kind of value.
-
-        home: from which it was read. None: it is taken for no copy, and its points mean nothing.
-        """
-        self.device, self.key_revision, self.now_ms, self._home = device, key_revision, now_ms, home
-        try:
-            self.record = record = DeviceRecord.FromString(unpacked(value))
-        except (DecodeError, zlib.error):
-            raise self._foreign() from None
+        super().__init__(device, value, key_revision, home)
+        self.now_ms, record = now_ms, self.record
         if not key_revision:
-            record.created_ms = now_ms
-        elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
-            raise self._foreign()
-        self.version = record.version
-        if home is not None and not value.endswith(home.seal(device, key_revision)):
+            self._created_ms = record.created_ms = now_ms
+        if home is not None and not self.is_sealed:
             self._adopt(home)
-        self._created_ms = record.created_ms
+            self._unsealed_until = record.unsealed_until
         self._age_ms = now_ms - self._created_ms
         desired, reported, labels = record.desired, record.reported, record.labels
         self._stored = {"desired": desired, "reported": reported, "labels": labels}
@@ -158,12 +132,6 @@ class Document:
             self.record.hidden_versions, self._is_hidden = self.record.hidden_versions - 1, False
         self._has_changed = True
 
-    def _foreign(self) -> HoldfastError:
-        message = (
-            f"key {self.device!r} holds no device document: give devices their own namespace, or use `del`"
-        )
-        return error(Reason.WRONG_TYPE, message, field="device")
-
     def _completed(self, stored: DeviceRecord.Section) -> int:
         """Gives the key's revision to the latest changes, which have none. Returns that of the section."""
         if not (revisions := stored.revisions):
@@ -196,7 +164,7 @@ class Document:
             del receipts[0]
         data = record.SerializeToString()
         seal = self._home.seal(self.device, 0) if self.version and self._home else b""
-        if len(data) not in DEFLATE_BYTES:
+        if len(data) not in DEFLATE_BYTES or len(receipts) > DEFLATE_RECEIPTS_MAX:
             return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
         return DEFLATED + packer.compress(data) + packer.flush() + seal
@@ -297,69 +265,36 @@ class Document:
         self.copy_all(found := pb.DeviceDocument(), with_fields=with_fields)
         return found
 
-    def copy_desired(self, to: pb.DeviceDocument) -> None:
-        """Fills in what VIEW_DESIRED has. It parses no JSON."""
-        to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
-        if self.record.HasField("row_version"):
-            to.row_version = self.record.row_version
-        self._copy_section("desired", to.desired)
-
-    def _copy_section(self, name: str, to: pb.DeviceSection) -> None:
-        to.json, to.revision, to.point = (
-            self._stored[name].json or "{}",
-            self._revisions[name],
-            self.point(name),
-        )
+    def _revision_of(self, name: str, _stored: DeviceRecord.Section, /) -> int:
+        return self._revisions[name]
 
     def copy_all(self, to: pb.DeviceDocument, *, with_fields: bool) -> None:
         """Fills in everything but the connection."""
         record = self.record
-        self.copy_desired(to)
-        self._copy_section("reported", to.reported)
-        self._copy_section("labels", to.labels)
-        to.heard_ms, to.hidden_versions = self.heard_ms, record.hidden_versions
+        self.copy_values(to)
         for name in SECTIONS if with_fields else ():
             fields = getattr(to, name).fields
             for path, stamp in self.section(name).stamps().items():
                 fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
         if not record.marks:
-            to.delta = self._delta_text()
             return
         to.delta, to.unfetched = patches.dumps(self.delta()), bool(marks.unfetched(record))
         to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
         if with_fields:
             to.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
 
-    def _delta_text(self) -> str:
-        try:
-            return patches.delta_text(self._stored["desired"].json, self._stored["reported"].json)
-        except (ValueError, TypeError, AttributeError, RecursionError):
-            raise self._foreign() from None
-
     # ---- points ----
 
-    def _tag(self, name: str, revision: int) -> str:
-        """Makes the points of other sections, devices and homes fail, and those of deleted documents."""
-        origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
-        if self._is_withheld and name == "desired":
-            origin += " withheld"
-        until = self.record.unsealed_until
-        if self.version and self._home and self.key_revision and (not until or revision > until):
-            origin = f"{self._home.number}/{origin}"
-        digest = hashlib.blake2s(origin.encode()).digest()
-        return binascii.b2a_base64(digest[:6])[:6].translate(_URL_SAFE).decode()
-
     def point(self, name: str) -> str:
-        revision = self._revisions[name]
-        return f"{revision:x}.{self._tag(name, revision)}"
+        return self._point_at(name, self._revisions[name])
 
     def _revision_at(self, name: str, since: str, point: str) -> int:
         """The revision of a point; -1 if it is not one of this section. point: the present one."""
         if self._is_withheld or not (found := _POINT.fullmatch(since)):
             return -1
         revision = int(found[1], 16)
-        tag = self._tag(name, revision) if self.record.unsealed_until else point.partition(".")[2]
-        return revision if found[2] == tag else -1
+        expected = self._point_at(name, revision) if self._unsealed_until else point
+        return revision if found[2] == expected.partition(".")[2] else -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
         """`patch`, `point`, `full` and `version` of a response."""
@@ -381,10 +316,6 @@ class Document:
             self.section("desired").confirm(self._revision_at("desired", since, self.point("desired")))
 
     # ---- the device's contact ----
-
-    @property
-    def heard_ms(self) -> int:
-        return self._created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
 
     def hear(self) -> bool:
         """Records a contact of the device. Returns whether the contact alone requires a write."""
@@ -418,10 +349,10 @@ class Document:
         return receipt_id(request_id) in map(_ID, self.record.receipts[:])
 
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
-        """The receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
-        receipts = self.record.receipts[:]
-        if not waited_ms and receipt.id not in map(_ID, receipts):
+        """The stored receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
+        if not waited_ms and receipt.id.to_bytes(8, "little") not in self._data:
             return None
+        receipts = self.record.receipts[:]
         kept = [each for each in receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
         latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
         if latest is not None and latest.content == receipt.content:

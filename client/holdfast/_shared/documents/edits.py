@@ -38,28 +38,35 @@ class Edit:
         if resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
-    def apply(self, document: Document) -> pb.DeviceChanges:
-        changes, untried = pb.DeviceChanges(), confirmation.untried(document.record)
+    def apply(self, document: Document, changes: pb.DeviceChanges) -> bool:
+        """Fills in `changes`, and returns whether there are any."""
+        changes.SetInParent()
+        is_marked, has_changed = bool(document.record.marks), False
+        untried = confirmation.untried(document.record) if is_marked else []
         for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
             patch, before, again = self._given[name], document.values(name), {}
             for path in self._replaced:
                 if path[0] == name:
                     patch = patches.replacing({name: before}, {name: patch}, path)[name]
             after = patches.merged({} if self._replace else before, patch)
-            if name == "desired" and document.version:
-                again = self._sent_again(before, after, document)
+            if (
+                name == "desired"
+                and document.version
+                and (again := self._sent_again(before, after, document))
+            ):
                 resent: Json = {}
                 for path, value in again.items():
                     patches.put(resent, path, value)
-                changes.resent = patches.dumps(resent) if resent else ""
+                changes.resent, has_changed = patches.dumps(resent), True
             document.patch(name, patch, replace=self._replace, again=again)
             if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
                 document.make_known()
-            if name == "desired" and document.record.marks:
+            if name == "desired" and is_marked:
                 self._take_over(document, before, untried)
             if changed := patches.difference(before, after):
                 setattr(changes, name, patches.dumps(changed))
-        return changes
+                has_changed = True
+        return has_changed
 
     def _take_over(self, document: Document, before: Json, untried: list[Path]) -> None:
         paths = self._set_by_hand(before)

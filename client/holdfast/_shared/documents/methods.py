@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import lru_cache
 from typing import Any, Final
 
-from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import (
     connections,
     intents,
@@ -18,8 +16,15 @@ from holdfast._shared.documents import (
     views,
     writing,
 )
+from holdfast._shared.documents.checks import (
+    check_revision,
+    check_version,
+    expected_revision,
+    new_field,
+    unfinished_upgrade,
+)
 from holdfast._shared.documents.document import SECTIONS, Document
-from holdfast._shared.documents.edits import Edit, Imported
+from holdfast._shared.documents.edits import Imported
 from holdfast._shared.documents.store import (
     FULL,
     SCHEMA_KEY,
@@ -31,44 +36,16 @@ from holdfast._shared.documents.store import (
     unless_changed,
     write_document,
 )
+from holdfast._shared.documents.update import Update
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.revised import ending_with
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 
-_BYTES_MAX: Final = {
-    "device": DEVICE_BYTES_MAX,
-    "prefix": DEVICE_BYTES_MAX,
-    "since": 64,
-    "request_id": 64,
-} | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 EVENTS_MAX: Final = 8
 NO_POINT: Final = "0.none"
 """For a device without a point, while its settings are unknown. Its first settings then come in full."""
-_NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
-_NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
-
-
-@lru_cache
-def _checked_fields(kind: Any) -> list[str]:
-    """The texts of a class of requests that `check_request` knows."""
-    texts = (field.name for field in kind.DESCRIPTOR.fields if field.type == field.TYPE_STRING)
-    return [name for name in texts if name in _BYTES_MAX]
-
-
-def check_request(request: Any) -> None:
-    """Checks the fields that several methods have. Raises INVALID."""
-    for name in _checked_fields(request.__class__):
-        size = len(getattr(request, name).encode())
-        if size > _BYTES_MAX[name]:
-            raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
-        if not size and name == "device":
-            raise invalid("device", "is required")
-    if type(request) is pb.DevicesGetRequest:
-        views.check(request.view)
-    if type(request) is pb.DevicesWatchRequest and request.section not in ("", *SECTIONS):
-        raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
 
 async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False) -> Document:
@@ -98,37 +75,6 @@ async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool =
     return document
 
 
-def _check_revision(document: Document, names: list[str], expected: int | None) -> None:
-    if expected is not None and (found := document.revision(*names)) != expected:
-        message = (
-            f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
-        )
-        if len(names) > 1:
-            message += ", and give the highest revision of these sections"
-        raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
-
-
-def _condition(request: Any) -> int | None:
-    return request.if_revision if request.HasField("if_revision") else None
-
-
-def _check_version(document: Document, request: Any) -> None:
-    found = document.key_revision and document.version
-    if request.HasField("if_version") and found != request.if_version:
-        has = f"has version {found}, not" if found else "has no document, so no version"
-        message = f"{document.device!r} {has} {request.if_version}: read it again"
-        raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=found)
-
-
-def new_field(request: Any) -> str:
-    """What a request uses that needs feature level 4; empty: nothing."""
-    return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
-
-
-def unfinished_upgrade(field: str, level: int = 4) -> HoldfastError:
-    return invalid(field, f"needs feature level {level}: `holdfast cluster upgrade` shows how to get there")
-
-
 async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
     if not request.HasField("connection"):
         raise invalid("desired", "is required, unless reported or labels is given")
@@ -152,29 +98,6 @@ async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb
     return pb.DevicesUpdateResponse(version=document.key_revision and document.version)
 
 
-def _checked_row(store: Store, request: pb.DevicesUpdateRequest) -> pb.DeviceRow | None:
-    if not request.HasField("row"):
-        return None
-    if not store.has_rows:
-        raise unfinished_upgrade("row", 7)
-    for field, _ in request.ListFields():
-        if field.name in _NOT_WITH_ROW:
-            raise invalid(field.name, "cannot be given together with a row: send two updates")
-    if not request.row.HasField("version"):
-        raise invalid("row.version", "is required")
-    if not request.row.desired:
-        raise invalid("row.desired", "is required: for a deleted row, send {}")
-    return request.row
-
-
-def _content(request: pb.DevicesUpdateRequest, texts: dict[str, str]) -> str:
-    """What distinguishes an update from another one with its request id. Receipts store its checksum."""
-    content = f"{texts} {request.replace} {_condition(request)}"
-    if request.resend or request.replace_paths:
-        content += f" {request.resend} {request.replace_paths[:]}"
-    return f"{content} {request.row.version}" if request.HasField("row") else content
-
-
 def _as_stored(store: Store, document: Document, stored: bytes) -> Document:
     """The document after a write, which has given its new fields their revision."""
     value = ending_with(stored, document.key_revision)
@@ -182,51 +105,20 @@ def _as_stored(store: Store, document: Document, stored: bytes) -> Document:
 
 
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
-    row = _checked_row(store, request)
-    texts = (
-        {"desired": row.desired}
-        if row
-        else {name: text for name in SECTIONS if (text := getattr(request, name))}
-    )
-    if not texts or request.HasField("connection"):
+    if request.HasField("row"):
+        if not store.has_rows:
+            raise unfinished_upgrade("row", 7)
+    elif request.HasField("connection") or not (request.desired or request.reported or request.labels):
         return await _note_connection(store, request)
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
-    given = {name: patches.patch_of(text, name) for name, text in texts.items()}
-    replace = request.replace or row is not None
-    edit = Edit(given, replace, request.replace_paths, request.resend, from_device=request.from_device)
-    rules = await store.schema() if "desired" in given else ""
-    response = pb.DevicesUpdateResponse()
-
-    def change(document: Document) -> bool:
-        _check_revision(document, [*texts], _condition(request))
-        _check_version(document, request)
-        response.Clear()
-        response.created = not document.key_revision
-        if request.with_documents and document.key_revision:
-            response.previous.CopyFrom(document.message(with_fields=True))
-        if row is not None and row.version < document.record.row_version:
-            return False
-        is_conditional = request.HasField("if_revision") or request.HasField("if_version")
-        is_initial = is_conditional and "desired" in given and document.is_unknown("desired")
-        response.changes.CopyFrom(edit.apply(document))
-        if row is not None:
-            document.set_row_version(row.version)
-        else:
-            erased = intents.erased(given, replace, request.replace_paths)
-            document.note_intents(erased, is_initial=is_initial)
-        if rules and (row is None or given["desired"]):  # a deleted row has none of the required settings
-            schema.check(rules, document.values("desired"))
-        return response.changes.ByteSize() > 0
-
-    content = _content(request, texts)
-    document, revision, stored, earlier = await writing.write(store, request, texts, content, change)
-    if earlier is not None:
-        response = pb.DevicesUpdateResponse(created=earlier.created, repeated=True)
-    response.superseded = row is not None and row.version < document.record.row_version
-    response.revision, response.version = revision, document.version
+    write = Update(request)
+    if "desired" in write.texts:
+        write.rules = await store.schema()
+    draft = await write.run(store)
+    response = write.response(draft)
     if request.with_documents:
-        current = _as_stored(store, document, stored) if stored else document
+        current = _as_stored(store, draft.document, draft.stored) if draft.stored else draft.document
         response.current.CopyFrom(current.message(with_fields=True))
     return response
 
@@ -238,20 +130,24 @@ def _changes(store: Store, document: Document, section: str, since: str) -> dict
     return document.changes(section, since)
 
 
-async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
-    text, since = request.reported, request.since
-    texts, report = {"reported": text}, patches.patch_of(text, "reported") if text else None
+class _Sync(writing.Write):
+    def __init__(self, request: pb.DevicesSyncRequest) -> None:
+        text = request.reported
+        self.request, self.texts, self.since = request, {"reported": text}, request.since
+        self.content = f"{self.texts} {request.replace} None" if text and request.request_id else ""
+        self._report = patches.patch_of(text, "reported") if text else None
 
-    def change(document: Document) -> bool:
-        if report is None:
+    def change(self, document: Document) -> bool:
+        if self._report is None:
             return False
-        has_changed = document.patch("reported", report, replace=request.replace)
-        document.note_intents(intents.erased({"reported": report}, request.replace))
+        has_changed = document.patch("reported", self._report, replace=self.request.replace)
+        document.note_intents(intents.erased({"reported": self._report}, self.request.replace))
         return has_changed
 
-    content = f"{texts} {request.replace} None" if text and request.request_id else ""
+
+async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
     try:
-        document = (await writing.write(store, request, texts, content, change, since))[0]
+        document = (await _Sync(request).run(store)).document
     except HoldfastError as problem:
         if problem.reason in FULL:
             # A device that is given a time waits and repeats its report, and so gets no settings for as long
@@ -260,7 +156,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
         raise
     document.withhold_unfetched()
     return pb.DevicesSyncResponse(
-        request_id=request.request_id, **_changes(store, document, "desired", since)
+        request_id=request.request_id, **_changes(store, document, "desired", request.since)
     )
 
 
@@ -325,8 +221,8 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
     while (document := await read_document(store, request.device)).key_revision:
         if request.created_ms not in (0, document.record.created_ms):
             break
-        _check_revision(document, ["desired"], _condition(request))
-        _check_version(document, request)
+        check_revision(document, ["desired"], expected_revision(request))
+        check_version(document, request)
         if document.version:
             await keep_version(store, document)
         # `removes` deletes its row of write-behind too.

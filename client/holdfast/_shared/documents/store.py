@@ -68,9 +68,6 @@ class Store(Protocol):
     async def read(self, key: bytes) -> tuple[bytes, int]:
         """The value and revision of a key, linearizable. Revision 0: it does not exist."""
 
-    async def peek(self, key: bytes) -> tuple[bytes, int]:
-        """As `read`, but without a proof that the value is current. Revision 0: none is at hand."""
-
     async def ask(self, operation: cache.Operation) -> cache.Result:
         """Executes a write or a linearizable scan."""
 
@@ -118,14 +115,20 @@ async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable
             return document
 
 
+def compare_and_set(document: Document) -> cache.Operation:
+    """Returns the operation that stores the document, without its key."""
+    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
+    swap.value = document.encoded()
+    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
+    return operation
+
+
 async def write_document(store: Store, document: Document) -> bytes:
     """Writes the document. Returns the value that was sent; empty if another write came first."""
-    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
-    swap.value = value = document.encoded()
-    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
+    operation = compare_and_set(document)
     if written := await unless_changed(store, document, operation):
         document.key_revision = written
-        return value
+        return operation.compare_and_set.value
     return b""
 
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from holdfast._shared.documents import connections
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.stored import StoredDocument
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
 
@@ -23,6 +24,20 @@ def check(view: int) -> None:
 def needs_bridge_run(document: Document, view: int) -> bool:
     """Whether the response depends on which MQTT bridge is running."""
     return view == EVERYTHING and document.record.connection.run != 0
+
+
+def copied(document: StoredDocument, view: int) -> pb.DevicesGetResponse | None:
+    """Returns the response if it only copies what is stored. Otherwise call `response`. Raises WRONG_TYPE."""
+    found = pb.DevicesGetResponse()
+    if not document.key_revision:
+        return found
+    if document.is_sealed and view == DESIRED:
+        document.copy_desired(found.document)
+    elif document.is_sealed and view == VALUES and not document.record.marks:
+        document.copy_values(found.document)
+    else:
+        return None
+    return found
 
 
 def response(document: Document, view: int, bridge_run: int | None = 0) -> pb.DevicesGetResponse:

@@ -2,11 +2,11 @@
 
 import asyncio
 import json
-import math
 from types import SimpleNamespace
 
 from holdfast._shared.documents import schema
 from holdfast._shared.documents.home import Home
+from holdfast_node.devices.schemas import Schemas
 from holdfast_node.devices.store import ClusterStore, Shared
 
 RULES = json.dumps({"properties": {"a": {"items": {"allOf": [{"minimum": 0}] * 999}}}})
@@ -22,7 +22,8 @@ def test_costly_checks_do_not_share_a_pass_of_the_loop():
         asyncio.get_running_loop().call_soon(passes.append, "other work")
 
     async def batch():
-        context, schemas = SimpleNamespace(now=lambda: 0.0), {"fleet": (math.inf, RULES)}
+        context, schemas = SimpleNamespace(now=lambda: 0.0), Schemas(lambda: 0.0)
+        schemas.put("fleet", RULES, 0.0)
         shared = Shared(context, None, schemas, asyncio.Lock(), set())
         caller = SimpleNamespace(cleared=lambda namespace, _clearance: namespace)
         call = SimpleNamespace(caller=caller, clearance=None, is_admitted=False, began=0.0, deadline=600.0)

@@ -3,12 +3,13 @@
 from holdfast._shared.documents import history
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Edit
+from holdfast.v1.devices_pb2 import DeviceChanges
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from holdfast_node.rollouts.change import Change
 
 
 def by_hand(**desired):
-    return Edit({"desired": desired}, False, (), False).apply
+    return lambda document: Edit({"desired": desired}, False, (), False).apply(document, DeviceChanges())
 
 
 def test_a_change_names_its_rollout_until_the_field_is_set_by_hand():

@@ -1,0 +1,137 @@
+"""Computes updates from the leader's copy of their documents, without a read round.
+
+The compare-and-set proves that the copy was current. So only an update that writes is prepared. A refusal, a
+retry, or an update that changes nothing needs a linearizable read, and is left to the service.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from holdfast._shared.documents import checks, schema
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.store import compare_and_set
+from holdfast._shared.documents.update import Update
+from holdfast._shared.documents.writing import Draft
+from holdfast.errors import HoldfastError
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
+
+from holdfast_node.cache.encoding.operations import decode
+from holdfast_node.cache.op import Op
+from holdfast_node.cache.operations import found
+from holdfast_node.devices.service import DevicesService
+from holdfast_node.devices.store import LARGE_BYTES
+from holdfast_node.feature_levels import ROWS_LEVEL
+from holdfast_node.requests import responses
+from holdfast_node.requests.batch import Batch
+from holdfast_node.requests.context import NodeContext
+
+log = logging.getLogger(__name__)
+
+PREPARED_MAX: Final = 256
+"""Of a node. This bounds a pass of the event loop; further updates wait in the service's queue."""
+CHECKED_MAX: Final = 64
+"""The same for updates that are checked against a schema."""
+
+UnderWay = dict[tuple[str, bytes], "PreparedUpdate"]
+"""The prepared updates of a node that have no outcome yet, by namespace and key."""
+
+
+class PreparedUpdate:
+    """Implements `Prepared`. then: of the one update that waits for it."""
+
+    __slots__ = ("_draft", "_update", "data", "op", "then", "updater")
+
+    def __init__(self, updater: FrameUpdater, update: Update, draft: Draft, data: bytes, op: Op) -> None:
+        self.updater, self.data, self.op = updater, data, op
+        self.then: Callable[[], None] | None = None
+        self._update, self._draft = update, draft
+
+    def end(self) -> None:
+        del self.updater.under_way[self.updater.frame.namespace, self.op.key]
+        if self.then is not None:
+            self.then()
+
+    def result(self, revision: int) -> bytes:
+        context = self.updater.context
+        context.traffic.called("Devices/Update", context.now() - self.updater.frame.began)
+        self._draft.document.key_revision = revision
+        return responses.update_result(
+            self.op.sequence, self._update.response(self._draft).SerializeToString()
+        )
+
+
+class FrameUpdater:
+    """Implements `Updater`."""
+
+    def __init__(
+        self, context: NodeContext, service: DevicesService, under_way: UnderWay, frame: Batch
+    ) -> None:
+        self.context, self.under_way, self.frame = context, under_way, frame
+        self._service = service
+        self._home = service.home(frame.namespace)
+        self._names = service.names_of(frame.namespace, ROWS_LEVEL)
+
+    def wait(self, op: Op, then: Callable[[], None]) -> bool:
+        earlier = self.under_way.get((self.frame.namespace, op.key))
+        if earlier is None or earlier.then or earlier.updater.frame.deadline > self.frame.deadline:
+            return False
+        earlier.then = then
+        return True
+
+    def prepare(self, op: Op, request: DevicesUpdateRequest) -> PreparedUpdate | None:
+        name = self.frame.namespace, op.key
+        if (
+            request.namespace not in self._names
+            or not _is_ordinary(request)
+            or len(self.under_way) >= PREPARED_MAX
+            or name in self.under_way
+            or self._service.is_writing(self.frame.namespace, request.device)  # it would lose each race
+        ):
+            return None
+        try:
+            prepared = self._compute(op, request)
+        except HoldfastError:
+            return None
+        except Exception:  # a forged document must not end the stream
+            log.exception("devices.failed operation=update_device")
+            return None
+        if prepared is not None:
+            self.under_way[name] = prepared
+        return prepared
+
+    def _compute(self, op: Op, request: DevicesUpdateRequest) -> PreparedUpdate | None:
+        context, frame = self.context, self.frame
+        shard = context.routing.locate(frame.namespace, op.key)
+        if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
+            return None
+        now_ms = context.stamp_ms(shard)
+        stored = found(shard.state.buckets.get(op.key), now_ms)
+        if stored.value is None or len(stored.value) > LARGE_BYTES:
+            return None
+        checks.check_request(request)
+        update = Update(request)
+        rules = self._service.schemas.peek(frame.namespace) if "desired" in update.texts else ""
+        if not update.texts or rules is None:
+            return None
+        if rules and (len(self.under_way) >= CHECKED_MAX or schema.is_slow(rules)):
+            return None
+        update.rules = rules
+        draft = update.draft(Document(request.device, stored.value, stored.revision, now_ms, self._home))
+        if not draft.should_write:
+            return None
+        message = compare_and_set(draft.document)
+        message.sequence, message.key = op.sequence, request.device.encode()
+        message.not_after_ms = now_ms + int(1000 * (frame.deadline - context.now()))
+        write = decode(data := message.SerializeToString(), frame.units)
+        return PreparedUpdate(self, update, draft, data, write) if isinstance(write, Op) else None
+
+
+def _is_ordinary(request: DevicesUpdateRequest) -> bool:
+    """Whether it is a small first attempt that asks for no more than the usual response."""
+    has_options = (
+        request.waited_ms or request.with_documents or request.with_token or request.HasField("connection")
+    )
+    return bool(request.request_id) and not has_options and request.ByteSize() <= LARGE_BYTES

@@ -1,0 +1,76 @@
+"""Checks the limits and conditions that several methods of Devices share."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, Final
+
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
+from holdfast._shared.documents import (
+    patches,
+    views,
+)
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import devices_pb2 as pb
+
+_BYTES_MAX: Final = {
+    "device": DEVICE_BYTES_MAX,
+    "prefix": DEVICE_BYTES_MAX,
+    "since": 64,
+    "request_id": 64,
+} | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
+_NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
+
+
+@lru_cache
+def _checked_fields(kind: Any) -> list[str]:
+    """The texts of a class of requests that `check_request` knows."""
+    texts = (field.name for field in kind.DESCRIPTOR.fields if field.type == field.TYPE_STRING)
+    return [name for name in texts if name in _BYTES_MAX]
+
+
+def check_request(request: Any) -> None:
+    """Checks the fields that several methods have. Raises INVALID."""
+    for name in _checked_fields(request.__class__):
+        size = len(getattr(request, name).encode())
+        if size > _BYTES_MAX[name]:
+            raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
+        if not size and name == "device":
+            raise invalid("device", "is required")
+    if type(request) is pb.DevicesGetRequest:
+        views.check(request.view)
+    if type(request) is pb.DevicesWatchRequest and request.section not in ("", *SECTIONS):
+        raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
+
+
+def check_revision(document: Document, names: list[str], expected: int | None) -> None:
+    if expected is not None and (found := document.revision(*names)) != expected:
+        message = (
+            f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
+        )
+        if len(names) > 1:
+            message += ", and give the highest revision of these sections"
+        raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
+
+
+def expected_revision(request: Any) -> int | None:
+    return request.if_revision if request.HasField("if_revision") else None
+
+
+def check_version(document: Document, request: Any) -> None:
+    found = document.key_revision and document.version
+    if request.HasField("if_version") and found != request.if_version:
+        has = f"has version {found}, not" if found else "has no document, so no version"
+        message = f"{document.device!r} {has} {request.if_version}: read it again"
+        raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=found)
+
+
+def new_field(request: Any) -> str:
+    """What a request uses that needs feature level 4; empty: nothing."""
+    return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
+
+
+def unfinished_upgrade(field: str, level: int = 4) -> HoldfastError:
+    return invalid(field, f"needs feature level {level}: `holdfast cluster upgrade` shows how to get there")

@@ -1,0 +1,119 @@
+"""Reads a stored document (device_record.proto) without preparing it for changes. Most gets need no more."""
+
+from __future__ import annotations
+
+import zlib
+from binascii import b2a_base64
+from hashlib import blake2s
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.home import Home
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+DEFLATE_BYTES: Final = range(256, 4097)
+"""Records of these sizes are compressed, because `reported` mostly repeats `desired`.
+
+Larger ones are not: a node estimates its work from the stored size.
+"""
+_PREFIXES: Final = (PLAIN, DEFLATED)
+_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+_parse_record: Final = DeviceRecord.FromString
+
+
+def unpacked(value: bytes) -> bytes:
+    """Returns the encoded DeviceRecord in a key's value. Raises DecodeError or zlib.error."""
+    data = value[len(PLAIN) :]
+    if value.startswith(DEFLATED):
+        unpacker = zlib.decompressobj(-12)
+        data = unpacker.decompress(data, DEFLATE_BYTES.stop)
+        if not unpacker.eof:
+            raise DecodeError
+    return data
+
+
+class StoredDocument:
+    """A document as its key holds it.
+
+    Attributes:
+        key_revision: the revision of its key; 0 if the document does not exist.
+        version: 0 below feature level 4.
+        is_sealed: it was written at this key. If not, only `Document` knows its version and revisions.
+    """
+
+    def __init__(self, device: str, value: bytes, key_revision: int, home: Home | None) -> None:
+        """Raises WRONG_TYPE if the key has another kind of value.
+
+        home: from which it was read. None: it is taken for no copy, and its points mean nothing.
+        """
+        self.device, self.key_revision, self._home = device, key_revision, home
+        try:
+            self._data = unpacked(value)
+            self.record = record = _parse_record(self._data)
+        except (DecodeError, zlib.error):
+            raise self._foreign() from None
+        self.version, self._created_ms = record.version, record.created_ms
+        self._unsealed_until = record.unsealed_until
+        self._is_withheld = False
+        if key_revision and not (self._created_ms and value.startswith(_PREFIXES)):
+            raise self._foreign()
+        self.is_sealed = home is None or value.endswith(home.seal(device, key_revision))
+
+    def _foreign(self) -> HoldfastError:
+        message = (
+            f"key {self.device!r} holds no device document: give devices their own namespace, or use `del`"
+        )
+        return error(Reason.WRONG_TYPE, message, field="device")
+
+    @property
+    def heard_ms(self) -> int:
+        return self._created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
+
+    def copy_desired(self, to: pb.DeviceDocument) -> str:
+        """Fills in what VIEW_DESIRED has, and returns the stored JSON."""
+        record = self.record
+        to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
+        if record.HasField("row_version"):
+            to.row_version = record.row_version
+        return self._copy_section("desired", record.desired, to.desired)
+
+    def copy_values(self, to: pb.DeviceDocument) -> None:
+        """Fills in what VIEW_VALUES has, as if no rollout had marked the document."""
+        record = self.record
+        desired = self.copy_desired(to)
+        reported = self._copy_section("reported", record.reported, to.reported)
+        self._copy_section("labels", record.labels, to.labels)
+        to.heard_ms, to.hidden_versions = self.heard_ms, record.hidden_versions
+        try:
+            to.delta = patches.delta_text(desired, reported)
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            raise self._foreign() from None
+
+    def _copy_section(self, name: str, stored: DeviceRecord.Section, to: pb.DeviceSection) -> str:
+        revision, text = 0, stored.json
+        if text:
+            to.revision = revision = self._revision_of(name, stored)
+        to.json, to.point = text or "{}", self._point_at(name, revision)
+        return text
+
+    def _revision_of(self, _name: str, stored: DeviceRecord.Section, /) -> int:
+        if not (revisions := stored.revisions):
+            return 0
+        return last if 0 < (last := revisions[-1]) < self.key_revision else self.key_revision
+
+    def _point_at(self, name: str, revision: int) -> str:
+        """Returns a point. Its tag fits no other section, device or home, and no deleted document."""
+        until = self._unsealed_until
+        if self.version and self._home and self.key_revision and (not until or revision > until):
+            origin = f"{self._home.number}/{self._created_ms} {name} {self.device}"
+        else:
+            origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
+        if self._is_withheld and name == "desired":
+            origin += " withheld"
+        tag = b2a_base64(blake2s(origin.encode()).digest())[:6].translate(_URL_SAFE)
+        return (b"%x.%b" % (revision, tag)).decode()
