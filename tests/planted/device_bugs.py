@@ -18,9 +18,8 @@ EDITS = {
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
     "blind-write": Edit(
         STORE,
-        "    operation = compare_and_set(document)\n",
-        "    operation = compare_and_set(document)\n"
-        "    operation.compare_and_set.revision = (await store.read(document.device.encode()))[1]\n",
+        "swap.revision, swap.ends_with_revision = document.key_revision,",
+        "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
     ),
     "stale-read": Edit(
         "holdfast_node.devices.store",

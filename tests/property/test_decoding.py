@@ -13,7 +13,7 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.encoding.plain import decode_plain
+from holdfast_node.cache.encoding.plain import decode_plain, document_write
 from holdfast_node.cache.op import Op
 from holdfast_node.rpc.cache import unary
 from holdfast_node.v1 import command_pb2 as stored
@@ -135,6 +135,38 @@ def test_a_damaged_get_is_decoded_as_by_protobuf_or_left_to_it(get) -> None:
 
     assert len(decoded) > 20
     assert decoded == {data: outcome(data, None) for data in decoded}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"get_device": {"device": "lamp-1"}},
+        {"get_device": {"device": "lamp-1", "level": 3, "bound_ms": 300, "view": 1}},
+        {
+            "key": b"key",
+            "not_after_ms": 1 << 40,
+            "compare_and_set": {"revision": 300, "value": b"v \x01v", "ends_with_revision": True},
+        },
+    ],
+)
+def test_a_damaged_operation_of_a_device_is_decoded_as_by_protobuf_or_left_to_it(fields) -> None:
+    whole = pb.Operation(sequence=300, **fields).SerializeToString()
+
+    decoded = {data: op for data in damaged(whole) if (op := decode_plain(data, None))}
+
+    assert len(decoded) > 20
+    assert decoded == {data: outcome(data, None) for data in decoded}
+
+
+@given(
+    st.integers(1, 2**63 - 1), st.text(min_size=1, max_size=150), st.binary(min_size=4, max_size=300), UNITS
+)
+def test_followers_decode_the_write_of_a_document_as_its_leader_has_made_it(number, device, value, units):
+    update = pb.Operation(sequence=number, update_device={"device": device}).SerializeToString()
+
+    data, op = document_write(decode_operation(update, units), device.encode(), number, value, number)
+
+    assert op == decode_operation(data, units) == decode_plain(data, units)
 
 
 @pytest.mark.parametrize("key", [{"key": b"key"}, {"namespace": "fleet", "key_text": "key"}])

@@ -12,13 +12,12 @@ from typing import Final
 
 from holdfast._shared.documents import checks, schema
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.store import compare_and_set
 from holdfast._shared.documents.update import Update
-from holdfast._shared.documents.writing import Draft
 from holdfast.errors import HoldfastError
-from holdfast.v1.devices_pb2 import DevicesUpdateRequest
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest, DevicesUpdateResponse
+from msgspec import Struct
 
-from holdfast_node.cache.encoding.operations import decode
+from holdfast_node.cache.encoding.plain import document_write
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.operations import found
 from holdfast_node.devices.service import DevicesService
@@ -39,15 +38,20 @@ UnderWay = dict[tuple[str, bytes], "PreparedUpdate"]
 """The prepared updates of a node that have no outcome yet, by namespace and key."""
 
 
-class PreparedUpdate:
-    """Implements `Prepared`. then: of the one update that waits for it."""
+class PreparedUpdate(Struct):
+    """Implements `Prepared`.
 
-    __slots__ = ("_draft", "_update", "data", "op", "then", "updater")
+    Attributes:
+        has_changed: the response needs the revision of the write.
+        then: of the one update that waits for it.
+    """
 
-    def __init__(self, updater: FrameUpdater, update: Update, draft: Draft, data: bytes, op: Op) -> None:
-        self.updater, self.data, self.op = updater, data, op
-        self.then: Callable[[], None] | None = None
-        self._update, self._draft = update, draft
+    updater: FrameUpdater
+    data: bytes
+    op: Op
+    response: DevicesUpdateResponse
+    has_changed: bool
+    then: Callable[[], None] | None = None
 
     def end(self) -> None:
         del self.updater.under_way[self.updater.frame.namespace, self.op.key]
@@ -57,10 +61,9 @@ class PreparedUpdate:
     def result(self, revision: int) -> bytes:
         context = self.updater.context
         context.traffic.called("Devices/Update", context.now() - self.updater.frame.began)
-        self._draft.document.key_revision = revision
-        return responses.update_result(
-            self.op.sequence, self._update.response(self._draft).SerializeToString()
-        )
+        if self.has_changed:
+            self.response.revision = revision
+        return responses.update_result(self.op.sequence, self.response.SerializeToString())
 
 
 class FrameUpdater:
@@ -71,6 +74,7 @@ class FrameUpdater:
     ) -> None:
         self.context, self.under_way, self.frame = context, under_way, frame
         self._service = service
+        self._left_ms = max(1, int(1000 * (frame.deadline - context.now())))
         self._home = service.home(frame.namespace)
         self._names = service.names_of(frame.namespace, ROWS_LEVEL)
 
@@ -119,14 +123,13 @@ class FrameUpdater:
         if rules and (len(self.under_way) >= CHECKED_MAX or schema.is_slow(rules)):
             return None
         update.rules = rules
-        draft = update.draft(Document(request.device, stored.value, stored.revision, now_ms, self._home))
-        if not draft.should_write:
+        document = Document(request.device, stored.value, stored.revision, now_ms, self._home)
+        draft = update.draft(document)
+        if not (draft.should_write and document.version):
             return None
-        message = compare_and_set(draft.document)
-        message.sequence, message.key = op.sequence, request.device.encode()
-        message.not_after_ms = now_ms + int(1000 * (frame.deadline - context.now()))
-        write = decode(data := message.SerializeToString(), frame.units)
-        return PreparedUpdate(self, update, draft, data, write) if isinstance(write, Op) else None
+        name, not_after = document.device.encode(), now_ms + self._left_ms
+        data, write = document_write(op, name, stored.revision, document.encoded(), not_after)
+        return PreparedUpdate(self, data, write, update.response(draft), draft.has_changed)
 
 
 def _is_ordinary(request: DevicesUpdateRequest) -> bool:

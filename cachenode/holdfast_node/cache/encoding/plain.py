@@ -17,6 +17,7 @@ from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.revised import REVISION_BYTES
+from holdfast._shared.varints import varint
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesGetRequest
@@ -137,6 +138,24 @@ def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int)
         sequence, COMPARE_AND_SET, key, _frequent[not_after], crc32(data), value, 0, _number(revision),
         ends_with_revision=True,
     )  # fmt: skip
+
+
+def document_write(op: Op, name: bytes, revision: int, value: bytes, not_after: int) -> tuple[bytes, Op]:
+    """Returns the compare-and-set for a device's operation, encoded and decoded. All parts must be valid."""
+    write = b"\x08%b\x12%b%b%b" % (varint(revision), varint(len(value)), value, _ENDS_WITH_REVISION)
+    head = b"\x08%b\x12%b%b\x18%b" % (varint(op.sequence), varint(len(name)), name, varint(not_after))
+    data = b"%b\x5a%b%b" % (head, varint(len(write)), write)
+    return data, Op(
+        op.sequence,
+        COMPARE_AND_SET,
+        op.key,
+        not_after,
+        crc32(data),
+        value,
+        0,
+        revision,
+        ends_with_revision=True,
+    )
 
 
 def _decode_device_get(data: bytes, units: Units | None) -> Op | None:

@@ -28,7 +28,9 @@ class Edit:
             raise invalid(
                 "replace_paths", f"has {len(replace_paths)} paths, at most {patches.FIELDS_MAX} are allowed"
             )
-        self._replaced = [patches.path_of(f"/{text}") for text in dict.fromkeys(replace_paths)]
+        self._replaced = (
+            [patches.path_of(f"/{text}") for text in dict.fromkeys(replace_paths)] if replace_paths else []
+        )
         for path in self._replaced:
             if patches.at(given, path) is None:
                 problem = (

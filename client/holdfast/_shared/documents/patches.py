@@ -229,18 +229,18 @@ def put(patch: Json, path: Path, value: Any) -> None:
 
 def is_identical(one: Any, other: Any) -> bool:
     """Compares values and their types. With == alone, true would equal 1."""
-    return one is other or (one == other and repr(one) == repr(other))
+    return one is other or (one == other and (type(one) is type(other) is str or repr(one) == repr(other)))
 
 
 def difference(before: Json, after: Json) -> Json:
     """The patch that makes one document into the other."""
-    found: Json = dict.fromkeys(name for name in before if name not in after)
+    found: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
         old = before.get(name)
         if type(old) is type(new) is dict:
             if inner := difference(old, new):
                 found[name] = inner
-        elif not is_identical(old, new):
+        elif old is not new and not is_identical(old, new):
             found[name] = new
     return found
 

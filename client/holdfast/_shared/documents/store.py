@@ -115,20 +115,14 @@ async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable
             return document
 
 
-def compare_and_set(document: Document) -> cache.Operation:
-    """Returns the operation that stores the document, without its key."""
-    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
-    swap.value = document.encoded()
-    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
-    return operation
-
-
 async def write_document(store: Store, document: Document) -> bytes:
     """Writes the document. Returns the value that was sent; empty if another write came first."""
-    operation = compare_and_set(document)
+    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
+    swap.value = value = document.encoded()
+    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
     if written := await unless_changed(store, document, operation):
         document.key_revision = written
-        return operation.compare_and_set.value
+        return value
     return b""
 
 

@@ -71,7 +71,7 @@ class Update(writing.Write):
         return has_changed
 
     def response(self, draft: writing.Draft) -> pb.DevicesUpdateResponse:
-        """Returns all but `current`. Call it once the latest draft has been written, if it had to be."""
+        """Returns all but `current`, for the latest draft."""
         if draft.earlier is None:
             response = self._response
         else:

@@ -34,7 +34,7 @@ class Node:
         """The response, or the reason of the error."""
         context, found = self.service._context, asyncio.get_running_loop().create_future()
         request = pb.DevicesSyncRequest(
-            namespace=namespace, device=device, reported=json.dumps(reported) if reported else ""
+            namespace=namespace, device=device, reported=json.dumps(reported or {})
         )
         call = Call(context.caller(Credentials()), context.now(), 30)
         self.service._enter("Sync", request, call, found.set_result)
@@ -104,14 +104,14 @@ def test_syncs_read_in_one_batch_and_each_gets_its_own_document(run: Run) -> Non
 
 
 def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the first reads: the document, and the version of a deleted one. Others use the local copy."""
+    """Without a conflict, each reads once. The first also looks for the version of a deleted document."""
     monkeypatch.setattr(devices_service, "BEHIND_LOCKS_MAX", 4)
 
     async def scenario(node: Node) -> None:
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
-        assert sum(node.reads) == 2
+        assert sum(node.reads) == 6
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
         assert (node.service._locks, node.service._tasks, node.service._behind_locks) == ({}, {}, 0)
 
