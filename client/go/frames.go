@@ -64,7 +64,7 @@ func (s *stream) nextRequest(builder *frameBuilder) (request *pb.StreamRequest, 
 		if s.window.isFull() {
 			return nil, 0
 		}
-		if delay := s.window.delay(now); delay > 0 {
+		if delay := s.window.delay(now, s.queue.size); delay > 0 {
 			return nil, delay
 		}
 		builder.calls = s.queue.take(builder.calls[:0], s.window.isHalfFull())

@@ -3,6 +3,7 @@ package holdfast
 import (
 	"container/list"
 	"maps"
+	"math"
 	"slices"
 	"time"
 )
@@ -11,6 +12,7 @@ const (
 	maxFrameOperations = 512
 	maxFrameBytes      = 1 << 20
 	maxUnheardFrames   = 2
+	largeFrameCalls    = 8
 	minFramePatience   = 10 * time.Millisecond
 )
 
@@ -31,6 +33,7 @@ type laneKey struct {
 type queue struct {
 	lanes map[laneKey]*lane
 	ready []*lane // those that may have calls
+	size  int     // of all lanes
 }
 
 func (q *queue) isEmpty() bool { return len(q.ready) == 0 }
@@ -48,11 +51,13 @@ func (q *queue) add(k *call, key laneKey) {
 		target.isListed = true
 		q.ready = append(q.ready, target)
 	}
+	q.size++
 	k.lane = target
 	k.queueEntry = target.calls.PushBack(k)
 }
 
 func (q *queue) remove(k *call) {
+	q.size--
 	k.lane.calls.Remove(k.queueEntry)
 	k.queueEntry = nil
 }
@@ -117,9 +122,21 @@ type window struct {
 	readBytes int64 // up to the end of the latest frame that has a result
 }
 
-// delay returns how long the next frame must wait, unless a result arrives first.
-func (w *window) delay(now time.Time) time.Duration {
-	if len(w.unheard) < maxUnheardFrames {
+// callsWanted returns how many calls let the next frame leave. Behind a large frame, a small one would use up the
+// window, and cost the node almost as much.
+func (w *window) callsWanted() int {
+	switch {
+	case len(w.unheard) >= maxUnheardFrames:
+		return math.MaxInt
+	case len(w.unheard) > 0 && w.unheard[0].unanswered >= largeFrameCalls:
+		return w.unheard[0].unanswered
+	}
+	return 0
+}
+
+// delay returns how long the queued calls must wait, unless a result arrives first or more calls join them.
+func (w *window) delay(now time.Time, queued int) time.Duration {
+	if queued >= w.callsWanted() {
 		return 0
 	}
 	patience := max(3*w.usualWait, minFramePatience)

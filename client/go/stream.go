@@ -121,7 +121,7 @@ func (s *stream) enqueue(k *call, forward bool) {
 	}
 	k.stream = s
 	s.queue.add(k, key)
-	if s.isSenderIdle {
+	if s.isSenderIdle || s.queue.size == s.window.callsWanted() {
 		s.isSenderIdle = false
 		signal(s.wakeSender)
 	}

@@ -161,6 +161,25 @@ func TestCallsShareAFrameWhileTwoFramesAreUnheard(t *testing.T) {
 	})
 }
 
+func TestTheFrameBehindALargeOneLeavesWhenItIsAsLarge(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		for range maxUnheardFrames + largeFrameCalls {
+			startPut(t.Context(), client, "a")
+		}
+		for _, small := range cluster.arrived() {
+			small.succeed()
+		}
+		cluster.arrived()
+		for range largeFrameCalls - 1 {
+			startPut(t.Context(), client, "a")
+		}
+		equal(t, "the number of early frames", len(cluster.arrived()), 0)
+		startPut(t.Context(), client, "a")
+		equal(t, "the size of the frame", len(cluster.arrived()[0].frame().Operations), largeFrameCalls)
+	})
+}
+
 func TestAStuckShardHoldsUpNoOther(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		cluster.change(blackHole, 1, 2)
