@@ -17,7 +17,7 @@ from holdfast_node.cache.op import ABSENT, CACHED, COMPARE_AND_SET, INCREMENT, P
 from holdfast_node.cache.queues.change_queue import ChangeQueue, QueuedKeyspace
 from holdfast_node.cache.queues.counting import Count
 from holdfast_node.cache.queues.marks import Marks
-from holdfast_node.cache.results import NO_ROW, OpResult
+from holdfast_node.cache.results import NO_ROW, SAME_NUMBER, OpResult
 
 _WRITES: Final = (PUT, COMPARE_AND_SET, INCREMENT)
 _EXISTS: Final = OpResult(
@@ -73,16 +73,31 @@ def _insert(queue: ChangeQueue, key: bytes, own: list[Op]) -> list[Count] | OpRe
 
 
 def _inherited(space: QueuedKeyspace, op: Op, stored: list[Op]) -> list[Count]:
-    """A compare-and-set builds on the value that it replaces, and so keeps the mark of an insert."""
+    """A compare-and-set builds on the value that it replaces, so it keeps the mark of an insert or a count."""
     compared = {each.key for each in op.txn.compares if each.revision > 0} if op.txn else set()
     removed = {step.key for step in stored if step.meaning == REMOVAL}
     return [
-        Count(queue, step.key, 0, marks.counted_at, NO_ROW)
+        Count(queue, step.key, marks.counted_from, marks.counted_at, max(marks.premise, SAME_NUMBER))
         for step in stored
         if step.key not in removed and (step.if_revision > 0 or step.key in compared)
         for queue in space.storing(step.key)
-        if (marks := Marks.of_change(queue.change_of(step.key))).premise == NO_ROW
+        if (marks := Marks.of_change(queue.change_of(step.key))).counted_at
+        and (marks.premise == NO_ROW or not _is_recount(op))
     ]
+
+
+def _is_recount(op: Op) -> bool:
+    """Whether it is the transaction by which a worker of 0.5.0 adds the number of a row to a count.
+
+    If the mark outlived it, that worker would add the number again and again.
+    """
+    txn = op.txn
+    return (
+        txn is not None
+        and len(txn.compares) == 1
+        and not txn.otherwise
+        and [step.kind for step in txn.then] == [PUT]
+    )
 
 
 def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[bytes]:

@@ -114,3 +114,21 @@ def test_a_copy_has_all_fields_of_a_document_even_if_it_is_put_off() -> None:
     page = state.read(Op(0, TAKE, b"", range=EVERYWHERE, limit=9, feature=Take(1))).changes
     confirm(state, page.revision, refuses=True)
     assert (page.changes[0].marks, marks(state).changed_at) == (None, ALL_FIELDS)
+
+
+@pytest.mark.parametrize("way", ["compare_and_set", "put", "txn", "the consumer's txn"])
+def test_a_write_that_builds_on_a_restarted_count_is_checked_against_the_row(way: str) -> None:
+    state = shard()
+    first = run(state, "increment", by=1, initial=4).revision
+    compares, step = [{"key": b"k", "revision": first}], {"key": b"k", "put": {"value": b"10"}}
+    writes = {
+        "compare_and_set": operation("compare_and_set", b"k", revision=first, value=b"10"),
+        "put": operation("put", b"k", if_revision=first, value=b"10"),
+        "txn": operation("txn", compares=compares, then=[step, step | {"key": b"other"}]),
+        "the consumer's txn": operation("txn", compares=compares, then=[step]),
+    }
+
+    assert not apply(state, writes[way])[0].error
+
+    checked = Marks(counted_from=4, counted_at=first, premise=SAME_NUMBER)
+    assert marks(state) == (Marks() if way == "the consumer's txn" else checked)
