@@ -23,19 +23,40 @@ from holdfast_node.cache.operations import found
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES
 from holdfast_node.feature_levels import ROWS_LEVEL
+from holdfast_node.limits import VALUE_BYTES_MAX
 from holdfast_node.requests import responses
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.stages import COLLECT
 
 log = logging.getLogger(__name__)
 
 PREPARED_MAX: Final = 256
-"""Of a node. This bounds a pass of the event loop; further updates wait in the service's queue."""
+"""Of a node: under way, and computed in one pass of its loop. Further updates wait in the service's queue."""
 CHECKED_MAX: Final = 64
 """The same for updates that are checked against a schema."""
 
-UnderWay = dict[tuple[str, bytes], "PreparedUpdate"]
-"""The prepared updates of a node that have no outcome yet, by namespace and key."""
+
+class NodeUpdates:
+    """What the frames of a node share.
+
+    Attributes:
+        under_way: the prepared updates that have no outcome yet, by namespace and key.
+        computed: in this pass of the event loop, including the updates that were then left to the service.
+    """
+
+    def __init__(self) -> None:
+        self.under_way: dict[tuple[str, bytes], PreparedUpdate] = {}
+        self.computed = 0
+
+    def may_check(self, rules: str) -> bool:
+        """Whether there is time to check the present update against this schema."""
+        return (
+            len(self.under_way) < CHECKED_MAX and self.computed <= CHECKED_MAX and not schema.is_slow(rules)
+        )
+
+    def end_pass(self) -> None:
+        self.computed = 0
 
 
 class PreparedUpdate(Struct):
@@ -70,10 +91,10 @@ class FrameUpdater:
     """Implements `Updater`."""
 
     def __init__(
-        self, context: NodeContext, service: DevicesService, under_way: UnderWay, frame: Batch
+        self, context: NodeContext, service: DevicesService, node: NodeUpdates, frame: Batch
     ) -> None:
-        self.context, self.under_way, self.frame = context, under_way, frame
-        self._service = service
+        self.context, self.under_way, self.frame = context, node.under_way, frame
+        self._service, self._node = service, node
         self._left_ms = max(1, int(1000 * (frame.deadline - context.now())))
         self._home = service.home(frame.namespace)
         self._names = service.names_of(frame.namespace, ROWS_LEVEL)
@@ -91,6 +112,7 @@ class FrameUpdater:
             request.namespace not in self._names
             or not _is_ordinary(request)
             or len(self.under_way) >= PREPARED_MAX
+            or self._node.computed >= PREPARED_MAX
             or name in self.under_way
             or self._service.is_writing(self.frame.namespace, request.device)  # it would lose each race
         ):
@@ -107,7 +129,7 @@ class FrameUpdater:
         return prepared
 
     def _compute(self, op: Op, request: DevicesUpdateRequest) -> PreparedUpdate | None:
-        context, frame = self.context, self.frame
+        context, frame, node = self.context, self.frame, self._node
         shard = context.routing.locate(frame.namespace, op.key)
         if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
             return None
@@ -115,20 +137,23 @@ class FrameUpdater:
         stored = found(shard.state.buckets.get(op.key), now_ms)
         if stored.value is None or len(stored.value) > LARGE_BYTES:
             return None
+        if not node.computed:
+            context.stages.soon(COLLECT, node.end_pass)
+        node.computed += 1
         checks.check_request(request)
         update = Update(request)
         rules = self._service.schemas.peek(frame.namespace) if "desired" in update.texts else ""
-        if not update.texts or rules is None:
-            return None
-        if rules and (len(self.under_way) >= CHECKED_MAX or schema.is_slow(rules)):
+        if not update.texts or rules is None or (rules and not node.may_check(rules)):
             return None
         update.rules = rules
         document = Document(request.device, stored.value, stored.revision, now_ms, self._home)
         draft = update.draft(document)
         if not (draft.should_write and document.version):
             return None
+        if len(value := document.encoded()) > VALUE_BYTES_MAX:  # only the followers would refuse it
+            return None
         name, not_after = document.device.encode(), now_ms + self._left_ms
-        data, write = document_write(op, name, stored.revision, document.encoded(), not_after)
+        data, write = document_write(op, name, stored.revision, value, not_after)
         return PreparedUpdate(self, data, write, update.response(draft), draft.has_changed)
 
 

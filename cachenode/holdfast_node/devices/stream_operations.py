@@ -17,7 +17,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import DeviceCall, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.devices import repeats
-from holdfast_node.devices.prepared_updates import FrameUpdater, UnderWay
+from holdfast_node.devices.prepared_updates import FrameUpdater, NodeUpdates
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES, is_from_primary
 from holdfast_node.requests.batch import Batch
@@ -39,7 +39,7 @@ class StreamOperations:
     def __init__(self, context: NodeContext, service: DevicesService) -> None:
         self._context = context
         self._service = service
-        self._under_way: UnderWay = {}
+        self._updates = NodeUpdates()
 
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
         kind = operation.WhichOneof("kind") or ""
@@ -68,7 +68,7 @@ class StreamOperations:
         return _Reader(self._context, self._service, frame)
 
     def updater(self, frame: Batch) -> FrameUpdater:
-        return FrameUpdater(self._context, self._service, self._under_way, frame)
+        return FrameUpdater(self._context, self._service, self._updates, frame)
 
     def _finish(self, kind: str, call: Call, done: Done, outcome: Any, origin: Origin | None) -> None:
         self._context.traffic.called(_LABELS[kind], self._context.now() - call.began)

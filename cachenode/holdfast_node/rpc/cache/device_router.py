@@ -53,6 +53,7 @@ class Destinations(Protocol):
 
     def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None: ...
     def relay(self, operations: Sequence[bytes]) -> None: ...
+    def charge(self, writes: Sequence[Op]) -> None: ...
 
 
 class DeviceRouter:
@@ -116,8 +117,9 @@ class DeviceRouter:
         caller, reply = frame.caller.cleared(frame.namespace, None), partial(self._take_reply, prepared)
         batch = Batch(caller, frame.namespace, b"", reply, began=frame.began, deadline=frame.deadline)
         batch.units = frame.units
-        updates = [update for update, _ in prepared.values()]
-        self._stream.executor.run(batch, [each.data for each in updates], [each.op for each in updates])
+        writes = [update.op for update, _ in prepared.values()]
+        self._destinations.charge(writes)
+        self._stream.executor.run(batch, [update.data for update, _ in prepared.values()], writes)
 
     def _take_reply(self, prepared: _Updates, reply: Reply) -> None:
         assert isinstance(reply, Settled), "the batch has only writes"

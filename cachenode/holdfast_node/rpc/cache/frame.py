@@ -60,7 +60,7 @@ class Frame(Batch):
         position: how many operations its stream has had before it.
         left: operations whose results have not been sent.
         working: operations that have no result yet, each row of columns counted as one.
-        pays_for_bytes: its answers count against a limit of its tenant.
+        pays_for_bytes: its answers and documents count against a limit of its tenant.
         queue, waiting: set if it has entered a queue, and while some of its operations are still there.
         order: of the operations that it has passed to the relay.
         has_passed_queue: those were admitted for its tenant already, because the frame is not forwarded.
@@ -139,6 +139,12 @@ class Frame(Batch):
         self.working -= len(operations)
         self._owner.context.hold(self.tenant, -len(operations), 0)
         self._owner.relay(self, operations)
+
+    def charge(self, writes: Sequence[Op]) -> None:
+        """Charges the bytes of documents, which the queue could not know when it started their updates."""
+        if self.pays_for_bytes:
+            size_bytes = sum(len(op.key) + len(op.value) for op in writes)
+            self.queue.rates.charge(0, size_bytes, 0, self._owner.context.now())
 
     def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Divides a PutMany whose rows have different fates: its refusal would let later writes overtake."""
