@@ -218,6 +218,7 @@ STOPS_AT = {
         "holdfast_node.cache.encoding.operations",
         "holdfast_node.cache.encoding.plain",
         "holdfast_node.cache.mirror.steps",
+        "holdfast_node.cache.op",
         "holdfast_node.cache.policy",
         "holdfast_node.rpc.*",
         "holdfast_node.requests.*",

@@ -361,3 +361,14 @@ async def test_racing_streams_agree_with_a_model_through_faults_and_a_split(
     await hold_nothing(contexts)
     await cluster.verify()
     assert seen["prepared"] == seen["ended"] > seen["stored"] > 10
+
+
+@with_cluster()
+async def test_a_relayed_session_get_does_not_trust_a_token_from_before_the_update(cluster, contexts):
+    """If the leader refused it, a lagging follower could answer."""
+    stream, old_token = await with_devices(cluster, "d"), types_pb2.Token(cluster_id=contexts[0].cluster_id)
+
+    await stream.ask(report("d", 1), get("d", level="LEVEL_SESSION", with_token=True), token=old_token)
+
+    (of_get,) = (each for each in stream.answers if each.results[0].HasField("get_device"))
+    assert of_get.level == types_pb2.LEVEL_LINEARIZABLE

@@ -73,7 +73,7 @@ def _insert(queue: ChangeQueue, key: bytes, own: list[Op]) -> list[Count] | OpRe
 
 
 def _inherited(space: QueuedKeyspace, op: Op, stored: list[Op]) -> list[Count]:
-    """A compare-and-set builds on the value that it replaces, so it keeps the mark of an insert or a count."""
+    """A compare-and-set builds on the value that it replaces, so it keeps the mark of an insert or count."""
     compared = {each.key for each in op.txn.compares if each.revision > 0} if op.txn else set()
     removed = {step.key for step in stored if step.meaning == REMOVAL}
     return [

@@ -64,11 +64,13 @@ class Frame(Batch):
         queue, waiting: set if it has entered a queue, and while some of its operations are still there.
         order: of the operations that it has passed to the relay.
         has_passed_queue: those were admitted for its tenant already, because the frame is not forwarded.
+        has_prepared_updates: it has written documents of which the relay knows nothing.
     """
 
     __slots__ = (
-        "_devices", "_failed", "_owner", "_pieces", "_rows", "has_columns", "has_passed_queue", "left",
-        "order", "pays_for_bytes", "position", "queue", "size_bytes", "tenant", "waiting", "working",
+        "_devices", "_failed", "_owner", "_pieces", "_rows", "has_columns", "has_passed_queue",
+        "has_prepared_updates", "left", "order", "pays_for_bytes", "position", "queue", "size_bytes",
+        "tenant", "waiting", "working",
     )  # fmt: skip
     queue: Queue
     _failed: _FailedWrites
@@ -90,7 +92,7 @@ class Frame(Batch):
         self.tenant = tenant
         self.position = position
         self.size_bytes = self.left = self.working = 0
-        self.pays_for_bytes = self.has_columns = False
+        self.pays_for_bytes = self.has_columns = self.has_prepared_updates = False
         self.waiting: QueuedBatch[bytes] | None = None
         self.order: KeyOrder[Any] | None = None
         self.has_passed_queue = not raw.forward
@@ -140,8 +142,9 @@ class Frame(Batch):
         self._owner.context.hold(self.tenant, -len(operations), 0)
         self._owner.relay(self, operations)
 
-    def charge(self, writes: Sequence[Op]) -> None:
-        """Charges the bytes of documents, which the queue could not know when it started their updates."""
+    def note_updates(self, writes: Sequence[Op]) -> None:
+        """Records prepared updates, and charges their bytes, which the queue could not know."""
+        self.has_prepared_updates = True
         if self.pays_for_bytes:
             size_bytes = sum(len(op.key) + len(op.value) for op in writes)
             self.queue.rates.charge(0, size_bytes, 0, self._owner.context.now())

@@ -72,6 +72,8 @@ KEYS_AN_OPERATION: Final = 8
 """So many keys of a transaction count as one further operation in flight."""
 PARSED_BYTES_MAX: Final = limits.KIB
 """A larger operation is not kept parsed while it waits."""
+AT_DEVICES_MAX: Final = 2 * admission.SLOW_MAX
+"""Further device operations without a session wait here, because the queue of Devices would shed them."""
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
 
@@ -115,8 +117,8 @@ class Operation(Call):
     """
 
     __slots__ = (
-        "data", "expected_bytes", "has_started", "of", "origin", "parsed", "passed", "relay", "request",
-        "result", "sequence", "turn", "unsent_bytes", "weight",
+        "data", "expected_bytes", "has_started", "is_for_device", "of", "origin", "parsed", "passed", "relay",
+        "request", "result", "sequence", "turn", "unsent_bytes", "weight",
     )  # fmt: skip
     origin: Origin
 
@@ -133,7 +135,7 @@ class Operation(Call):
         self.parsed: Parsed | None = None
         self.turn: Turn[Operation] | None = None
         self.request: Request | None = None
-        self.has_started = False
+        self.has_started = self.is_for_device = False
         self.result = self.passed = b""
 
     @property
@@ -165,7 +167,9 @@ class Relay:
         self._sending: list[Operation] = []
         self._is_step_due = False
         self._ready_bytes = 0
-        self._client_read_at = -math.inf  # when it last took a response that held up operations
+        self._at_devices: set[Operation] = set()
+        self._before_devices: deque[Operation] = deque()
+        self._room_made_at = -math.inf  # for waiting operations, by the client's reading or by Devices
         self._expected_bytes = 0  # of the reads that have started again
 
     @property
@@ -242,6 +246,7 @@ class Relay:
             spans = frame.spans.pop(operation.sequence, []) or frame.spans.pop(message.sequence, [])
             operation.spans = tuple(spans)
         parsed = operation.parsed = _parsed(message, frame)
+        operation.is_for_device = parsed.is_for_device
         if weight := len(parsed.keys) // KEYS_AN_OPERATION:
             if refusal := admission.refusal(self._context, frame.tenant, 0, weight, 0):
                 if frame.session:
@@ -280,11 +285,11 @@ class Relay:
         self._fail(operation, error(Reason.DEADLINE, message))
 
     def _restart_timeout(self, operation: Operation) -> None:
-        """Counts the timeout from the latest progress of earlier operations, or of the client's reading."""
+        """Counts the timeout from the latest progress of earlier operations, or of the whole stream."""
         turn = operation.turn
         if operation.of.frame.session or turn is None:
             return
-        moved_at = max(turn.progress.latest(), self._client_read_at)
+        moved_at = max(turn.progress.latest(), self._room_made_at)
         if moved_at > operation.began:
             operation.deadline += moved_at - operation.began
             operation.began = operation.waits_since = moved_at
@@ -293,8 +298,14 @@ class Relay:
         """Its turn has begun."""
         if operation.result:
             return
-        self._leave_queue(operation)
         frame, turn = operation.of.frame, operation.turn
+        if operation.is_for_device and not frame.session and operation not in self._at_devices:
+            if len(self._at_devices) >= AT_DEVICES_MAX:
+                self._before_devices.append(operation)
+                self._wait(operation)
+                return
+            self._at_devices.add(operation)
+        self._leave_queue(operation)
         assert turn is not None, "it has been read"
         self._restart_timeout(operation)
         if self._context.now() >= operation.deadline:
@@ -321,8 +332,10 @@ class Relay:
         else:
             start, end = namespace_span(namespace)
         token = frame.decoded_token(self._context)
-        if not isinstance(token, Token) or self._own_writes.are_covered_by(token, start, end):
+        if not isinstance(token, Token):
             return parsed  # the gateway reports a bad token
+        if not frame.has_prepared_updates and self._own_writes.are_covered_by(token, start, end):
+            return parsed
         read.level = types.LEVEL_LINEARIZABLE
         return replace(parsed, is_changed=True)
 
@@ -426,7 +439,10 @@ class Relay:
 
     def _note_progress(self, operation: Operation) -> None:
         if operation.turn is not None:
-            operation.turn.progress.record(self._time_of_progress())
+            now = self._time_of_progress()
+            operation.turn.progress.record(now)
+            if operation.is_for_device and self._before_devices:
+                self._room_made_at = now
 
     def _time_of_progress(self) -> float:
         """The present time. It ends overdue operations first, or progress after a pause would revive them."""
@@ -471,18 +487,29 @@ class Relay:
             span.ended, span.error = context.now(), reason
             context.tracer.export(span, METHOD, {"rpc.method": METHOD})
         self._add_result(operation)
+        if operation in self._at_devices:
+            self._pass_on_place(operation)
         if operation.turn is not None:
             operation.of.order.end(operation, operation.turn)
             operation.turn = None
             if self._may_start:
                 self._step_soon()
 
+    def _pass_on_place(self, ended: Operation) -> None:
+        """Lets the next waiting operation go to Devices."""
+        self._at_devices.remove(ended)
+        while self._before_devices:
+            if not (following := self._before_devices.popleft()).result:
+                self._at_devices.add(following)
+                self._may_start.append(following)
+                return
+
     # ---- results out ----
 
     def encode(self, operations: list[Operation]) -> tuple[list[bytes], dict[Frame, int]]:
         """Returns the fields of a response, and how many operations of each frame it answers."""
         if self._is_backed_up:
-            self._client_read_at = self._time_of_progress()
+            self._room_made_at = self._time_of_progress()
         self._sending = operations
         self._ready_bytes -= sum([operation.unsent_bytes for operation in operations])
         self._step_soon()
@@ -512,7 +539,14 @@ class Relay:
             self._end(operation)
             if operation.request is not None:
                 self._relays.gateway.cancel(operation.request)
-        for each in (self._unsent, self._frames, self._may_start, self._sending):
+        for each in (
+            self._unsent,
+            self._frames,
+            self._may_start,
+            self._sending,
+            self._at_devices,
+            self._before_devices,
+        ):
             each.clear()
 
 
