@@ -34,6 +34,8 @@ async def pages(
 ) -> Pages:
     """The position has the last key. Raises CommandError."""
     engine = drivers.engine_of(url)
+    if devices:
+        drivers.use_declared_types(engine)
     after = bytes.fromhex(at["after"]) if isinstance(at, dict) else None
     if at is not None and after is None:  # a key in the database's order, which need not be byte order
         note("the state file is from an earlier version: starting over, which does not change existing keys")
@@ -156,6 +158,10 @@ class _DeviceSpool(_Spool):
             raise CommandError(
                 "with --devices, --query needs the device's name first, a column called"
                 f" {device_rows.VERSION_COLUMN}, and the settings; it has {result.names}"
+            )
+        if device_rows.has_whole_section(result.names[1:]) and len(result.names) > 3:
+            raise CommandError(
+                f"the column desired holds all settings: leave out the other columns of {result.names}"
             )
         super().fill(result)
 

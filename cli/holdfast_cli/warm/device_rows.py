@@ -5,11 +5,13 @@ On its way from the query to the cluster, a row is one value: its version, follo
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any, Final
 
 from holdfast._shared.documents import patches
 from holdfast.client import Client
+from holdfast.devices import Updated
 from holdfast.errors import InvalidError
 
 from holdfast_cli.files.problems import RowError
@@ -19,14 +21,19 @@ VERSION_COLUMN: Final = "row_version"
 _VERSION_BYTES: Final = 8
 
 
+def has_whole_section(columns: Iterable[str]) -> bool:
+    """Whether one of the columns holds all settings."""
+    return "desired" in map(str.lower, columns)
+
+
 def encode(columns: dict[str, Any]) -> bytes:
     """columns: all but the device's name. Raises RowError."""
     settings: Any = {name: _without_decimals(cell) for name, cell in columns.items()}
     version = settings.pop(VERSION_COLUMN)
     if type(version) is not int or not 0 <= version < 256**_VERSION_BYTES:
         raise RowError(f"{VERSION_COLUMN} must be an integer from 0 to 2^64 - 1, not {version!r:.80}")
-    if list(settings) == ["desired"]:
-        settings = settings["desired"]
+    if has_whole_section(settings):
+        (settings,) = settings.values()
     if settings is None:
         raise RowError("desired is NULL: select '{}' for a device that has no settings")
     try:
@@ -46,9 +53,8 @@ def version_of(value: bytes) -> int:
     return int.from_bytes(value[:_VERSION_BYTES])
 
 
-async def store(client: Client, row: Row) -> bool:
-    """Returns False if the document has these settings already, or a newer row. Raises HoldfastError."""
+async def store(client: Client, row: Row) -> Updated:
+    """Raises HoldfastError."""
     device = row.key.decode(errors="surrogateescape")  # the SDK refuses a name that is not text
     version, settings = version_of(row.value), row.value[_VERSION_BYTES:].decode()
-    done = await client.devices.update(device, patches.loads(settings), row_version=version)
-    return done.created or done.changed != {}
+    return await client.devices.update(device, patches.loads(settings), row_version=version)

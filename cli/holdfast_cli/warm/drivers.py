@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import sqlite3
 from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -80,6 +81,29 @@ def engine_of(url: str) -> Any:
             "--database is not a URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or SQLAlchemy"
             " does not know its driver or an option in it"
         ) from None
+
+
+def use_declared_types(engine: Any) -> None:
+    """Makes SQLite return its BOOLEAN and JSON columns as other databases do, not as numbers and text."""
+    import sqlalchemy as sql  # `engine_of` has found it
+
+    if engine.dialect.name != "sqlite":
+        return
+    sqlite3.converters.clear()  # those for dates fail on most formats
+    for name in ("BOOL", "BOOLEAN"):
+        sqlite3.register_converter(name, _guarded(_boolean, ValueError))
+    sqlite3.register_converter("JSON", _guarded(json.loads, ValueError))
+
+    def detect_types(_dialect: Any, _record: Any, _arguments: Any, options: dict[str, Any]) -> None:
+        options["detect_types"] = sqlite3.PARSE_DECLTYPES
+
+    sql.event.listen(getattr(engine, "sync_engine", engine), "do_connect", detect_types)
+
+
+def _boolean(stored: bytes) -> bool:
+    if stored not in (b"0", b"1"):
+        raise ValueError(f"a BOOLEAN must be 0 or 1, not {stored[:40]!r}")
+    return stored == b"1"
 
 
 def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_json_text: bool) -> None:

@@ -121,11 +121,21 @@ class Warming:
 class DeviceWarming(Warming):
     """Stores each row as the desired settings of a device."""
 
+    _superseded = 0
+
     async def _store(self, client: Client, row: Row) -> None:
         try:
-            self.counts["added" if await device_rows.store(client, row) else "present"] += 1
+            done = await device_rows.store(client, row)
         except HoldfastError as problem:
             is_invalid = isinstance(problem, InvalidError) and problem.field.startswith(("desired", "device"))
             if not is_invalid and problem.reason is not Reason.WRONG_TYPE:
                 raise  # the other rows would fail too
             self._skip(f"{row.key[:80]!r}: {problem.message}")
+            return
+        self.counts["added" if done.created or done.changed != {} else "present"] += 1
+        self._superseded += done.superseded
+        if done.superseded and self._superseded <= BAD_SHOWN:
+            note(
+                f"{row.key[:80]!r} has a newer row_version than {device_rows.version_of(row.value)} and keeps"
+                " its settings: unless the row has changed since the query, raise its version"
+            )

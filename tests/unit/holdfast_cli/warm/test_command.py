@@ -180,6 +180,7 @@ def test_a_device_gets_its_newest_row(console):
     result = warm_devices(console, "a, row_version, b", rows)
 
     assert json.loads(result.stdout) == {"added": 1, "present": 1, "bad": 0}
+    assert "b'new' has a newer row_version than 8" in result.stderr
     assert [console.json("device", "show", name)["desired"] for name in ("old", "new")] == [
         {"a": 4},
         {"c": 0},
@@ -199,3 +200,29 @@ def test_bad_rows_of_devices_do_not_stop_the_others(console):
 def test_a_query_for_devices_needs_a_version_and_settings(console, columns, row):
     """Without settings it would empty every device."""
     assert "a column called row_version, and the settings" in warm_devices(console, columns, row).stderr
+
+
+def test_a_column_of_all_settings_is_never_taken_for_one_setting(console):
+    beside = warm_devices(console, "row_version, desired, updated", """(1, 1, '{"a": 1}', 'x')""")
+    warm_devices(console, "row_version, Desired", """(2, 1, '{"a": 1}')""")
+
+    assert "leave out the other columns" in beside.stderr
+    assert console.json("device", "show", "2")["desired"] == {"a": 1}
+
+
+def test_settings_from_sqlite_have_the_declared_types_of_their_columns(console, tmp_path):
+    with closing(sqlite3.connect(file := tmp_path / "lamps.db")) as database, database:
+        database.execute("CREATE TABLE lamps (id, row_version, lit BOOLEAN, wifi JSON, since TIMESTAMP)")
+        database.execute(
+            """INSERT INTO lamps VALUES ('a', 1, 1, '{"ssid": "x"}', '2026'), ('b', 1, 7, '1', NULL)"""
+        )
+
+    result = console.run(
+        "warm", "--devices", "--database", f"sqlite:///{file}", "--query", "SELECT * FROM lamps"
+    )
+
+    assert (
+        json.dumps(console.json("device", "show", "a")["desired"])
+        == '{"lit": true, "wifi": {"ssid": "x"}, "since": 2026}'
+    )
+    assert "1 added, 0 already there, 1 skipped" in result.output
