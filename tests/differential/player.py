@@ -83,7 +83,7 @@ class Player:
         for job in self._jobs.values():
             self._result.counts["lost confirmations"] += job.failures.pop("lost confirmation", 0)
             self._result.counts["other failures of jobs"] += job.failures.total()
-            await job.delete()
+            await self._stage.spared(job.delete())
 
     async def _run(self, tasks):
         program, result = self._program, self._result
@@ -93,7 +93,8 @@ class Player:
             if result.refused_jobs and table.parent not in (None, table):
                 continue  # its risks assume that its parents have jobs
             self._jobs[table] = HeldJob(self._client, self._database.url, tasks)
-            judge_job(table, await self._jobs[table].create(self._prefix(table), mapping_of(table)), result)
+            creating = self._jobs[table].create(self._prefix(table), mapping_of(table))
+            judge_job(table, await self._stage.spared(creating), result)
             if table.form in ("cached", "whole"):
                 self._add_cache(table)
         for self._at, step in enumerate(program.steps):

@@ -30,9 +30,19 @@ class Stage:
     def __init__(self, cluster):
         self.lanes: list[Lane] = []
         self._cluster, self._restarting = cluster, asyncio.Lock()
+        self._spared = set()
+
+    async def spared(self, call):
+        """Keeps the kills of other lanes away from an admin call, which is not retried once it was sent."""
+        async with self._restarting:
+            self._spared.add(task := asyncio.ensure_future(call))
+        task.add_done_callback(self._spared.discard)
+        return await task
 
     async def kill_node(self):
         async with self._restarting:
+            if self._spared:
+                await asyncio.wait(self._spared)
             self._cluster.nodes[1].kill()
             await asyncio.to_thread(self._cluster.start)
 
