@@ -177,8 +177,9 @@ func (c *Client) UpdateDevice(
 	}, nil
 }
 
-// DeleteDevice deletes the document of a device, and reports whether there was one. If there is none, the conditions do
-// not matter. It reads the document first, so it needs the permission to read.
+// DeleteDevice deletes the document of a device, and reports whether there was one. If there is none, a call with a
+// condition does nothing, and one without still makes the device drop its settings, and deletes its row of
+// write-behind. It reads the document first, so it needs the permission to read.
 func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...DeviceCondition) (bool, error) {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
@@ -189,22 +190,25 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 	if failure != nil {
 		return false, failure
 	}
-	if document == nil {
+	condition := combineConditions(conditions)
+	if document == nil && (condition.revision != nil || condition.version != nil) {
 		return false, nil
 	}
-	condition := combineConditions(conditions)
 	request := &pb.DevicesDeleteRequest{
 		Device:     name,
 		IfRevision: condition.revision,
 		IfVersion:  condition.version,
-		CreatedMs:  document.CreatedMs, // An attempt that arrives late must spare the next document of this name.
+		CreatedMs:  document.GetCreatedMs(), // An attempt that arrives late must spare the next document of this name.
+	}
+	if document == nil {
+		request.Uncached, request.CreatedMs = true, 1 // With this time, an older node deletes nothing.
 	}
 	k := deviceCall(name, true)
 	k.operation.Kind = &pb.Operation_DeleteDevice{DeleteDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
 		return false, failure
 	}
-	return k.result.GetDeleteDevice().GetDeleted() || k.isInDoubt(), nil
+	return k.result.GetDeleteDevice().GetDeleted() || (document != nil && k.isInDoubt()), nil
 }
 
 // DeviceWatch says what WatchDevice reports. Every field is optional.

@@ -426,6 +426,15 @@ def test_device_settings_are_updated_and_deleted_under_a_condition(fleet, cluste
 
 
 @packages
+def test_a_delete_without_conditions_reaches_a_device_that_is_not_cached(cluster, fleet, key):
+    assert fleet("device_delete", device=key) is False
+    assert fleet("device_delete", device=f"{key}-kept", if_version=1) is False
+
+    with cluster.connect(cluster.token, namespace="fleet") as judge:
+        assert [judge.devices.sync(name).full for name in (key, f"{key}-kept")] == [True, False]
+
+
+@packages
 def test_a_device_keeps_the_newest_version_of_its_row(fleet, key):
     def stored():
         desired = fleet("device_get_desired", device=key, level="SESSION")

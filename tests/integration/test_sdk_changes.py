@@ -315,6 +315,16 @@ def test_only_a_removal_deletes_a_row(client):
     assert drained(client) == dict.fromkeys(["removed", "absent", "step", "lamp"])
 
 
+def test_deleting_a_device_that_is_not_cached_removes_its_row(client):
+    storing(client)
+
+    for _ in range(2):  # the second one finds a tombstone
+        assert not client.devices.delete("lamp")
+        assert drained(client) == {"lamp": None}
+    assert client.devices.get("lamp") is None
+    assert client.devices.sync("lamp").full
+
+
 def test_a_wait_ends_with_the_fate_of_the_write(client):
     """It is stored, refused, still queued, or of a key that nobody stores."""
     storing(client, "a/")

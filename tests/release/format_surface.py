@@ -20,6 +20,8 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceRecord.Intents.Erasure": 7,
     "messages holdfast.v1.Increment settles": 7,
     "messages holdfast.v1.Delete leaves_tombstone": 7,
+    "messages holdfast.v1.DeviceRecord is_partial": 7,
+    "messages holdfast.v1.DeviceRecord unsent_revisions": 7,
     "messages holdfast.v1.DeviceRecord row_revision": 7,
     "messages holdfast.v1.DeviceRecord row_version": 7,
     "messages holdfast_node.v1.Records tombstones": 7,

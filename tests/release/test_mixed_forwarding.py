@@ -183,6 +183,7 @@ def test_no_node_ignores_a_condition(mixed: Any, monkeypatch: pytest.MonkeyPatch
         assert [each.name for each in client.devices.list("found-", where="desired/level>0")] == ["found-1"]
         assert client.devices.count("found-", by="desired/level").groups == [(0, 1), (1, 1)]
         assert all(client.devices.delete(f"found-{number}") for number in range(2))
+        assert not client.devices.delete("never-cached")
     with cluster.nodes[OLD].channel() as channel:
         request = devices_pb2.DevicesFindRequest(namespace=LAMPS)
         assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED

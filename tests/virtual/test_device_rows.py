@@ -92,7 +92,8 @@ async def test_rows_that_race_end_with_the_newest_and_a_deleted_row_stays_delete
 
 @with_cluster(1, settings="initial_level = 6")
 async def test_below_level_7_a_row_is_refused_and_a_delete_keeps_its_effect(cluster):
-    await fleet(cluster)
+    client = await fleet(cluster)
+    assert not await client.devices.delete("lamp")
     stub = cluster.stubs(1).devices
     await call(stub, "Update", "lamp", desired='{"mode":"eco"}')
 

@@ -155,7 +155,8 @@ class Change:
             marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
         else:
             desired = self.lift(document, mark, document.values("desired"), step)
-            document.patch("desired", desired, replace=True)
+            if document.patch("desired", desired, replace=True) and not mark.restored:
+                document.note_unsent()
 
     def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
         """Withdraws the mark. Returns what remains of the present desired values, which the caller stores."""

@@ -235,7 +235,8 @@ class Fleet:
             if change is not None:
                 with suppress(InvalidError):  # the schema requires the field, so its default stays
                     desired = change.lift(document, mark, desired, mark.step)
-        document.patch("desired", desired, replace=True)
+        if document.patch("desired", desired, replace=True) and not any(mark.restored for mark in leaving):
+            document.note_unsent()
         return any(mark.withdrawn for mark in leaving)
 
 

@@ -57,6 +57,10 @@ type DeviceRecord struct {
 	RowVersion *uint64 `protobuf:"varint,17,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
 	// Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision.
 	RowRevision *uint64 `protobuf:"varint,18,opt,name=row_revision,json=rowRevision,proto3,oneof" json:"row_revision,omitempty"`
+	// Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks.
+	IsPartial bool `protobuf:"varint,19,opt,name=is_partial,json=isPartial,proto3" json:"is_partial,omitempty"`
+	// Level 7, with `is_partial`. Revisions of `desired` whose next change took back a rollout that was never sent.
+	UnsentRevisions []uint64 `protobuf:"varint,20,rep,packed,name=unsent_revisions,json=unsentRevisions,proto3" json:"unsent_revisions,omitempty"`
 	// Level 7. Only in a namespace with a consumer that stores.
 	Intents       *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -210,6 +214,20 @@ func (x *DeviceRecord) GetRowRevision() uint64 {
 		return *x.RowRevision
 	}
 	return 0
+}
+
+func (x *DeviceRecord) GetIsPartial() bool {
+	if x != nil {
+		return x.IsPartial
+	}
+	return false
+}
+
+func (x *DeviceRecord) GetUnsentRevisions() []uint64 {
+	if x != nil {
+		return x.UnsentRevisions
+	}
+	return nil
 }
 
 func (x *DeviceRecord) GetIntents() *DeviceRecord_Intents {
@@ -969,7 +987,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc9\x12\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x93\x13\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -993,7 +1011,10 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"connection\x12$\n" +
 	"\vrow_version\x18\x11 \x01(\x04H\x01R\n" +
 	"rowVersion\x88\x01\x01\x12&\n" +
-	"\frow_revision\x18\x12 \x01(\x04H\x02R\vrowRevision\x88\x01\x01\x12;\n" +
+	"\frow_revision\x18\x12 \x01(\x04H\x02R\vrowRevision\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"is_partial\x18\x13 \x01(\bR\tisPartial\x12)\n" +
+	"\x10unsent_revisions\x18\x14 \x03(\x04R\x0funsentRevisions\x12;\n" +
 	"\aintents\x18\x18 \x01(\v2!.holdfast.v1.DeviceRecord.IntentsR\aintents\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +

@@ -2966,7 +2966,8 @@ type DevicesSyncResponse struct {
 	// Send this as `since` in the next Sync. It has at most 24 ASCII characters. Store it together with the settings.
 	Point string `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
 	// True if `since` was empty or not recognised, so `patch` contains the whole section. Discard all current settings
-	// before you apply it. Never true while `desired` is unknown: see Sync.
+	// before you apply it. Never true while `desired` is unknown: see Sync. Nor is it true for the point of a lost
+	// document, as long as the new one has only been patched.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	// The `request_id` of the request.
 	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -3244,7 +3245,11 @@ type DevicesDeleteRequest struct {
 	// Delete only if the document has exactly this version.
 	IfVersion *uint32 `protobuf:"varint,5,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
-	WithToken     bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	WithToken bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
+	// Set this if you have found no document, and set `created_ms` to 1, so that earlier releases delete nothing. From
+	// feature level 7, the device then drops its settings, and write-behind deletes its row. The call is safe to retry,
+	// because it spares a document that was created after a delete, or whose settings were written as a whole.
+	Uncached      bool `protobuf:"varint,7,opt,name=uncached,proto3" json:"uncached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3317,6 +3322,13 @@ func (x *DevicesDeleteRequest) GetIfVersion() uint32 {
 func (x *DevicesDeleteRequest) GetWithToken() bool {
 	if x != nil {
 		return x.WithToken
+	}
+	return false
+}
+
+func (x *DevicesDeleteRequest) GetUncached() bool {
+	if x != nil {
+		return x.Uncached
 	}
 	return false
 }
@@ -3913,7 +3925,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\amissing\x18\x04 \x01(\bR\amissing\x12\x15\n" +
 	"\x06age_ms\x18\x05 \x01(\rR\x05ageMs\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x14\n" +
-	"\x05token\x18\a \x01(\fR\x05token\"\xf3\x01\n" +
+	"\x05token\x18\a \x01(\fR\x05token\"\x8f\x02\n" +
 	"\x14DevicesDeleteRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12$\n" +
@@ -3924,7 +3936,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"if_version\x18\x05 \x01(\rH\x01R\tifVersion\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"with_token\x18\x06 \x01(\bR\twithTokenB\x0e\n" +
+	"with_token\x18\x06 \x01(\bR\twithToken\x12\x1a\n" +
+	"\buncached\x18\a \x01(\bR\buncachedB\x0e\n" +
 	"\f_if_revisionB\r\n" +
 	"\v_if_version\"a\n" +
 	"\x15DevicesDeleteResponse\x12\x18\n" +

@@ -317,7 +317,9 @@ class Devices:
         if_version: int | None = None,
         timeout_s: float | None = None,
     ) -> bool:
-        """Removes the document, and its row of write-behind. False: there was none.
+        """Removes the document, and its row of write-behind. False: there was no document.
+
+        Without a condition, a device that is not cached loses its settings and its row too.
 
         if_revision: that of `desired`. if_version: that of the document.
         """
@@ -327,7 +329,11 @@ class Devices:
         limit_s, began = self._client._timeout(timeout_s), system.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:
             request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor
-            await self._call(request, max(0.01, began + limit_s - system.monotonic()))
+        elif if_revision is None and if_version is None:
+            request.uncached, request.created_ms = True, 1  # with this time, an older node deletes nothing
+        else:
+            return False
+        await self._call(request, max(0.01, began + limit_s - system.monotonic()))
         return found is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:

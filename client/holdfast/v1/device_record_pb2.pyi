@@ -356,6 +356,8 @@ class DeviceRecord(_message.Message):
     CONNECTION_FIELD_NUMBER: _builtins.int
     ROW_VERSION_FIELD_NUMBER: _builtins.int
     ROW_REVISION_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    UNSENT_REVISIONS_FIELD_NUMBER: _builtins.int
     INTENTS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
@@ -379,6 +381,8 @@ class DeviceRecord(_message.Message):
     """Level 7. See DeviceDocument."""
     row_revision: _builtins.int
     """Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision."""
+    is_partial: _builtins.bool
+    """Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -395,6 +399,10 @@ class DeviceRecord(_message.Message):
 
     @_builtins.property
     def connection(self) -> Global___DeviceRecord.Connection: ...
+    @_builtins.property
+    def unsent_revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Level 7, with `is_partial`. Revisions of `desired` whose next change took back a rollout that was never sent."""
+
     @_builtins.property
     def intents(self) -> Global___DeviceRecord.Intents:
         """Level 7. Only in a namespace with a consumer that stores."""
@@ -419,11 +427,13 @@ class DeviceRecord(_message.Message):
         connection: Global___DeviceRecord.Connection | None = ...,
         row_version: _builtins.int | None = ...,
         row_revision: _builtins.int | None = ...,
+        is_partial: _builtins.bool = ...,
+        unsent_revisions: _abc.Iterable[_builtins.int] | None = ...,
         intents: Global___DeviceRecord.Intents | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

@@ -1597,7 +1597,8 @@ class DevicesSyncResponse(_message.Message):
     """Send this as `since` in the next Sync. It has at most 24 ASCII characters. Store it together with the settings."""
     full: _builtins.bool
     """True if `since` was empty or not recognised, so `patch` contains the whole section. Discard all current settings
-    before you apply it. Never true while `desired` is unknown: see Sync.
+    before you apply it. Never true while `desired` is unknown: see Sync. Nor is it true for the point of a lost
+    document, as long as the new one has only been patched.
     """
     request_id: _builtins.str
     """The `request_id` of the request."""
@@ -1713,6 +1714,7 @@ class DevicesDeleteRequest(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     IF_VERSION_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
+    UNCACHED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     device: _builtins.str
@@ -1727,6 +1729,11 @@ class DevicesDeleteRequest(_message.Message):
     """Delete only if the document has exactly this version."""
     with_token: _builtins.bool
     """If true, the response includes a session token for read-your-writes."""
+    uncached: _builtins.bool
+    """Set this if you have found no document, and set `created_ms` to 1, so that earlier releases delete nothing. From
+    feature level 7, the device then drops its settings, and write-behind deletes its row. The call is safe to retry,
+    because it spares a document that was created after a delete, or whose settings were written as a whole.
+    """
     def __init__(
         self,
         *,
@@ -1736,10 +1743,11 @@ class DevicesDeleteRequest(_message.Message):
         created_ms: _builtins.int = ...,
         if_version: _builtins.int | None = ...,
         with_token: _builtins.bool = ...,
+        uncached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "if_version", b"if_version", "namespace", b"namespace", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "if_version", b"if_version", "namespace", b"namespace", "uncached", b"uncached", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015

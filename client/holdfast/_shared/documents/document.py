@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import math
 import operator
@@ -34,6 +35,10 @@ LEAP: Final = 1_000_000
 """Of a copy whose version is ahead of its age."""
 _ID: Final = operator.attrgetter("id")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
+_ISSUED_POINT: Final = re.compile(r"[0-9a-f]{1,16}\.[\w-]{6}~?")
+MIXED: Final = "~"
+"""Ends the point of a device that also has settings from another document."""
+UNSENT_MAX: Final = 16
 
 
 def _wrapped(version: int) -> int:
@@ -107,6 +112,8 @@ class Document(StoredDocument):
         for name in SECTIONS:
             stored = getattr(record, name)
             self._is_copy |= max((0, *stored.revisions, *stored.trail[:1])) >= self.key_revision
+        if record.desired.json:  # a restore must also undo the settings that were added since
+            self._end_partial()
         record.unsealed_until = 0 if self._is_copy else self.key_revision
         self.version = max(1, record.version)
         if not home.is_mirror:
@@ -243,6 +250,19 @@ class Document(StoredDocument):
         """Records that `desired` is meant as it is, even if it is empty."""
         if not self._stored["desired"].json:
             self._stored["desired"].json, self.must_be_stored = "{}", True
+        if self.record.is_partial:
+            self._end_partial()
+            self.must_be_stored = True
+
+    def _end_partial(self) -> None:
+        self.record.is_partial = False
+        self.record.ClearField("unsent_revisions")
+
+    def note_unsent(self) -> None:
+        """Records that this write changes `desired` only to take back values that the device never got."""
+        if self.record.is_partial:
+            self.record.unsent_revisions.append(self._revisions["desired"])
+            del self.record.unsent_revisions[:-UNSENT_MAX]
 
     def note_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
         """Call it after a write's patches. is_initial: the write requires that there are no settings yet."""
@@ -302,6 +322,8 @@ class Document(StoredDocument):
             return {"point": point}
         found: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
         revision = self._revision_at(name, since, point)
+        if revision < 0 and name == "desired" and self.record.is_partial and self._is_mixed(since):
+            return self._overlay(since.removesuffix(MIXED), point)
         if text := flat.changes_since(self._stored[name], revision):
             found["patch"] = text
         elif (patch := self.section(name).changes_since(revision)) is not None:
@@ -310,9 +332,29 @@ class Document(StoredDocument):
             found["patch"], found["full"] = self._stored[name].json or "{}", True
         return found
 
+    def _is_mixed(self, since: str) -> bool:
+        """Whether a device with this point has settings from another document."""
+        if not _ISSUED_POINT.fullmatch(since):
+            return False
+        twin = copy.copy(self)
+        twin._is_withheld = not self._is_withheld
+        return since.partition(".")[2] not in [it.point("desired").partition(".")[2] for it in (self, twin)]
+
+    def _overlay(self, since: str, point: str) -> dict[str, Any]:
+        """As `changes`, but never `full`. Its point brings a full sync once `desired` is given whole."""
+        if since == point:
+            return {"point": point + MIXED}
+        if self._is_withheld:  # the withheld fields look deleted
+            patch = self.values("desired")
+        else:
+            revision = self._revision_at("desired", since, point)
+            patch = self.section("desired").overlay_since(revision, self.record.unsent_revisions)
+        return {"point": point + MIXED, "version": self.version, "patch": patches.dumps(patch)}
+
     def confirm(self, since: str) -> None:
         """Drops the history before this point, which the device has applied."""
         if len(self._stored["desired"].trail) > TRAIL_MIN:
+            since = since.removesuffix(MIXED)
             self.section("desired").confirm(self._revision_at("desired", since, self.point("desired")))
 
     # ---- the device's contact ----

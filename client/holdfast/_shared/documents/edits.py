@@ -151,6 +151,10 @@ class Imported:
             patches.difference(document.values(name), given) for name, given in self.values.items()
         )
 
+    def completes(self, document: Document) -> bool:
+        """Whether it gives all settings of a partial document. Exports have {} for unknown settings too."""
+        return document.record.is_partial and "desired" in self.values and not document.is_unknown("desired")
+
     def apply(self, document: Document) -> None:
         """Replaces the given sections. A time in the future counts as now."""
         untried = confirmation.untried(document.record)
@@ -163,4 +167,6 @@ class Imported:
             document.patch(name, values, replace=True, times_ms=times_ms)
         if "desired" in self.values:
             marks.take_over(document, [marks.EVERYTHING], untried)
+        if self.completes(document):
+            document.make_known()
         document.count_from(self._given.version)

@@ -33,13 +33,13 @@ from holdfast._shared.documents.store import (
     edited,
     keep_version,
     read_document,
-    unless_changed,
+    read_or_begin,
     write_document,
 )
 from holdfast._shared.documents.update import Update
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.revised import ending_with
-from holdfast.errors import HoldfastError
+from holdfast.errors import ConditionFailedError, HoldfastError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 
@@ -160,12 +160,24 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
     )
 
 
-async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.DevicesImportResponse:
+async def _complete(store: Store, request: pb.DevicesImportRequest, document: Document) -> bool:
+    """Records that a partial document has all settings. False: another write came first."""
+    document.make_known()
+    document.note_intents(["/desired"] if request.overwrite else [])
+    return request.dry_run or bool(await write_document(store, document))
+
+
+async def _checked_import(store: Store, request: pb.DevicesImportRequest) -> Imported:
     if not store.home.seals:
         raise unfinished_upgrade("document")
-    imported, results = Imported(request.document), pb.DevicesImportResponse
+    imported = Imported(request.document)
     if (rules := await store.schema()) and imported.values.get("desired"):
         schema.check(rules, imported.values["desired"])
+    return imported
+
+
+async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.DevicesImportResponse:
+    imported, results = await _checked_import(store, request), pb.DevicesImportResponse
     content = f"{imported.values} {request.document.version} {request.overwrite}"
     while True:
         document = await read_document(store, request.device)
@@ -177,6 +189,8 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
         if document.key_revision:
             is_same = imported.has_values_of(document)
             if not request.overwrite or (is_same and request.document.version <= document.version):
+                if is_same and imported.completes(document) and not await _complete(store, request, document):
+                    continue
                 result = results.RESULT_UNCHANGED if is_same else results.RESULT_KEPT
                 return results(result=result, version=document.version)
         elif (last := await deleted_version(store, request.device)) != request.document.version:
@@ -218,24 +232,62 @@ async def response_to_get(
 async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
+    if request.uncached:
+        return await _delete_uncached(store, request)
     while (document := await read_document(store, request.device)).key_revision:
         if request.created_ms not in (0, document.record.created_ms):
             break
         check_revision(document, ["desired"], expected_revision(request))
         check_version(document, request)
-        if document.version:
-            await keep_version(store, document)
-        # `removes` deletes its row of write-behind too.
-        removal = cache.Delete(
-            if_revision=document.key_revision, removes=store.has_queues, leaves_tombstone=store.has_tombstones
-        )
-        if await unless_changed(store, document, cache.Operation(delete=removal)):
+        if await _remove(store, document):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     is_conditional = request.created_ms or request.HasField("if_revision") or request.HasField("if_version")
-    if store.home.is_stored and not is_conditional:  # a device that is not cached may still have a row
+    if store.has_tombstones and not is_conditional:  # a device that is not cached may have settings and a row
         removal = cache.Delete(removes=True, leaves_tombstone=True)
         result = await store.ask(cache.Operation(key=request.device.encode(), delete=removal))
         return pb.DevicesDeleteResponse(deleted=bool(result.deleted))
+    return pb.DevicesDeleteResponse()
+
+
+async def _remove(store: Store, document: Document) -> bool:
+    """Deletes the document and its row of write-behind. False: the condition on its key's revision failed."""
+    if document.key_revision and document.version:
+        await keep_version(store, document)
+    removal = cache.Delete(
+        if_revision=document.key_revision, removes=store.has_queues, leaves_tombstone=store.has_tombstones
+    )
+    try:
+        await store.ask(cache.Operation(key=document.device.encode(), delete=removal))
+    except ConditionFailedError:
+        return False
+    return True
+
+
+async def _delete_uncached(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
+    """Deletes a device for which the caller has found no document.
+
+    A document that follows a delete is never partial. Only partial ones are touched, so a retry is harmless.
+    """
+    if request.HasField("if_revision") or request.HasField("if_version"):
+        raise invalid("uncached", "cannot be given together with if_revision or if_version")
+    is_done = False
+    while not is_done:
+        document = await read_or_begin(store, request.device)
+        if not store.has_tombstones:  # only now, because the answer's token comes from a read
+            break
+        if not document.key_revision:
+            # Under write-behind, a removal may not depend on a key's absence. So it needs a document first.
+            is_done = await _remove(store, document) or (
+                bool(await write_document(store, document)) and await _remove(store, document)
+            )
+        elif not document.record.is_partial:
+            break
+        elif document.is_unknown("desired"):  # the device has synced meanwhile
+            is_done = await _remove(store, document)
+        else:  # a patch has come between, and counts as the later write
+            document.make_known()
+            document.note_intents(f"/{name}" for name in SECTIONS)
+            is_done = bool(await write_document(store, document))
     return pb.DevicesDeleteResponse()
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import operator
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
@@ -151,6 +151,20 @@ class Section:
         for path, index in self._deleted.items():
             if index >= first and (gone := self._missing_part(path)):
                 patches.put(patch, gone, None)
+        return patch
+
+    def overlay_since(self, revision: int, unsent: Collection[int]) -> Json:
+        """As `changes_since`, for a device with further settings. An unknown revision gets all that is known.
+
+        unsent: revisions whose next change deleted only values that the device never got. It keeps its own.
+        """
+        first = bisect_right(self._revisions, revision) if revision in self._trail else 0
+        steps = pairwise([*self._revisions[-1:], *self._trail])
+        skipped = {later for later, earlier in steps if earlier in unsent}
+        patch = _stamped_from(first, self._tree, self.values)
+        for path, index in self._deleted.items():
+            if index >= first and self._revisions[index] not in skipped and self._missing_part(path):
+                patches.put(patch, self._missing_part(path), None)
         return patch
 
     def _missing_part(self, path: Path) -> Path:

@@ -89,6 +89,8 @@ async def read_document(store: Store, device: str) -> Document:
     document = Document(device, value, revision, store.now_ms, store.home)
     if store.found_tombstone:
         document.make_known()
+    elif not revision and store.has_tombstones:
+        document.record.is_partial = True
     return document
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from holdfast._shared.documents import marks, signs
-from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.document import MIXED, Document
 from holdfast._shared.documents.store import (
     FULL,
     Store,
@@ -119,7 +119,7 @@ def _hear(document: Document, request: Any) -> bool:
     if not is_sync and request.unheard:
         return False
     if document.record.marks:
-        is_current = is_sync and request.since == document.point("desired")
+        is_current = is_sync and request.since.removesuffix(MIXED) == document.point("desired")
         has_returned = is_sync and signs.note_return(document.record, document.now_ms)
         return (
             has_returned

@@ -155,6 +155,8 @@ export class DeleteDevice extends DeviceOperation<boolean> implements Operation<
   private readonly read = new GetDevice(this.device, "DESIRED");
   /** Undefined until the document has been read. */
   private createdMs: string | undefined;
+  /** There was no document, but the device may still have settings and a row. */
+  private uncached: true | undefined;
 
   constructor(
     device: string,
@@ -177,7 +179,7 @@ export class DeleteDevice extends DeviceOperation<boolean> implements Operation<
 
   body(level: Level, waitedMs: number, unary?: Attempt): Buffer {
     if (!this.isWrite) return this.read.body(level, waitedMs, unary);
-    const conditions = { ...encodable(this.conditions), createdMs: this.createdMs };
+    const conditions = { ...encodable(this.conditions), createdMs: this.createdMs, uncached: this.uncached };
     return encode("DevicesDeleteRequest", { ...this.target(unary), ...conditions });
   }
 
@@ -185,10 +187,14 @@ export class DeleteDevice extends DeviceOperation<boolean> implements Operation<
     if (!this.isWrite) {
       const found = this.read.parse(response);
       this.createdMs = found.value?.createdMs;
-      return { ...found, value: found.value ? undefined : false };
+      if (!found.value && this.conditions.ifRevision === undefined && this.conditions.ifVersion === undefined) {
+        this.uncached = true;
+        this.createdMs = "1"; // with this time, an older node deletes nothing
+      }
+      return { ...found, value: this.isWrite ? undefined : false };
     }
     const { deleted, token } = decode<DevicesDeleteResponse__Output>("DevicesDeleteResponse", response);
     // If the document is gone after a lost attempt, that attempt is taken to have deleted it.
-    return { value: deleted || isInDoubt, token: optionalToken(token) };
+    return { value: deleted || (isInDoubt && !this.uncached), token: optionalToken(token) };
   }
 }

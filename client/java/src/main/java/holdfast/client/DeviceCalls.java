@@ -147,7 +147,7 @@ final class DeviceCalls {
     /** Reads when the document was created, and deletes only that one. So a late attempt spares its successor. */
     static final class Delete extends DeviceCall<Boolean> {
         private final DevicesDeleteRequest.Builder request;
-        private boolean hasFoundDocument;
+        private boolean isDeleting;
 
         Delete(String device, DevicesDeleteRequest.Builder conditions) {
             super(device);
@@ -157,28 +157,28 @@ final class DeviceCalls {
 
         @Override
         Get freshness() {
-            return hasFoundDocument ? null : Options.LINEARIZABLE.get();
+            return isDeleting ? null : Options.LINEARIZABLE.get();
         }
 
         @Override
         Operation encode() {
-            if (hasFoundDocument) return operation().setDeleteDevice(request).build();
+            if (isDeleting) return operation().setDeleteDevice(request).build();
             return operation().setGetDevice(findRequest()).build();
         }
 
         @Override
         boolean accept(Result answer) {
-            if (hasFoundDocument) {
+            if (isDeleting) {
                 noteDeletion(answer.getDeleteDevice());
                 return true;
             }
             noteDocument(answer.getGetDevice());
-            return !hasFoundDocument;
+            return !isDeleting;
         }
 
         @Override
         void send(UnaryAttempt attempt) {
-            if (hasFoundDocument) delete(attempt);
+            if (isDeleting) delete(attempt);
             else find(attempt);
         }
 
@@ -187,7 +187,7 @@ final class DeviceCalls {
             attempt.start(DevicesGrpc.getGetMethod(), get.build(), response -> {
                 attempt.learn(response.getToken(), true);
                 noteDocument(response);
-                if (hasFoundDocument) attempt.proceed();
+                if (isDeleting) attempt.proceed();
                 else attempt.succeed();
             });
         }
@@ -206,12 +206,17 @@ final class DeviceCalls {
         }
 
         private void noteDocument(DevicesGetResponse response) {
-            hasFoundDocument = response.hasDocument();
-            request.setCreatedMs(response.getDocument().getCreatedMs());
+            isDeleting = response.hasDocument() || !(request.hasIfRevision() || request.hasIfVersion());
+            if (response.hasDocument()) {
+                request.setCreatedMs(response.getDocument().getCreatedMs());
+            } else {
+                request.setUncached(true).setCreatedMs(1); // with this time, an older node deletes nothing
+            }
         }
 
         private void noteDeletion(DevicesDeleteResponse response) {
-            result = response.getDeleted() || isInDoubt; // an attempt without an answer may have deleted it
+            // An attempt without an answer may have deleted it.
+            result = !request.getUncached() && (response.getDeleted() || isInDoubt);
         }
     }
 }
