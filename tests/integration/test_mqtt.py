@@ -198,6 +198,18 @@ def test_a_document_that_the_cache_has_lost_clears_nothing(cluster, broker, devi
         assert device.ask("sync", sync)["full"]
 
 
+def test_a_refill_reaches_firmware_that_drops_lower_versions(cluster, broker, devices):
+    with cluster.connect(cluster.token, namespace="fleet") as client, Device(broker, "refilled") as device:
+        for value in range(3):
+            devices.update("refilled", {"a": value})
+        seen = device.ask("get")["version"]
+        client.delete_range(prefix="refilled")
+        devices.update("refilled", {"a": 9}, row_version=1)
+
+        assert device.next("update/delta", where=lambda it: it["version"] > seen)["state"] == {"a": 9}
+        assert device.ask("get")["version"] > seen
+
+
 def test_tombstones_are_found_by_many_reads_at_once(cluster, devices):
     """The SDK would pack plain gets into columns, which do not show them."""
 

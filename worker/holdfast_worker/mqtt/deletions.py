@@ -2,13 +2,17 @@
 
 A watch shows both as the removal of a key. But firmware may reset itself on `delete/accepted`, which must not
 happen to a fleet whose namespace is emptied.
+
+The next document of a lost one starts at version 1, and firmware drops versions below those that it has seen.
+So the bridge remembers the last version, and raises the next document above it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from holdfast import Client, Level
@@ -16,8 +20,13 @@ from holdfast._admin.clients import cluster_of, has_tombstone
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast.errors import HoldfastError
 
+from holdfast_worker.mqtt.records import Records, is_sealed
+from holdfast_worker.mqtt.shadows import visible
+
 TOMBSTONES_LEVEL: Final = 7
 CHECKS_AT_ONCE: Final = 256
+VERSIONS_KEPT: Final = 500_000
+"""About 100 bytes each. Beyond it, the versions of further documents are forgotten."""
 
 log = logging.getLogger(__name__)
 
@@ -25,15 +34,21 @@ log = logging.getLogger(__name__)
 class Deletions:
     """Checks many removals at once, so that emptying a namespace does not hold up the watch."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, home: int) -> None:
+        self._client, self._records = client, Records(client, home)
+        self._lost_versions: dict[str, int] = {}
         self._checks: dict[str, asyncio.Task[None]] = {}
 
     async def check(self, device: str, version: int, announce: Callable[[], object]) -> None:
         """Starts a check, which calls `announce` if the document of this version was deleted on purpose."""
-        if len(self._checks) >= CHECKS_AT_ONCE:
-            await next(iter(self._checks.values()))
-        self._checks[device] = asyncio.create_task(self._check(device, version, announce))
+        if version and len(self._lost_versions) < VERSIONS_KEPT:
+            self._lost_versions[device] = max(version, self._lost_versions.get(device, 0))
+        await self._start(device, partial(self._check, device, version, announce))
+
+    async def continue_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
+        """If the document follows a lost one, starts to raise its version, and then calls `resend`."""
+        if device in self._lost_versions:
+            await self._start(device, partial(self._raise_version, device, resend))
 
     async def until_checked(self, device: str) -> None:
         """Call it before the device's next change, which must not overtake its deletion."""
@@ -44,19 +59,37 @@ class Deletions:
         for check in self._checks.values():
             check.cancel()
 
-    async def _check(self, device: str, version: int, announce: Callable[[], object]) -> None:
+    async def _start(self, device: str, work: Callable[[], Awaitable[None]]) -> None:
+        if len(self._checks) >= CHECKS_AT_ONCE:
+            await next(iter(self._checks.values()))
+        self._checks[device] = asyncio.create_task(self._run(device, work))
+
+    async def _run(self, device: str, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            if await self._was_deleted(device.encode(), version):
-                announce()
+            await work()
         except HoldfastError as problem:
             log.warning("mqtt.failed device=%r problem=%r", device, str(problem))
         finally:
             del self._checks[device]
 
-    async def _was_deleted(self, key: bytes, version: int) -> bool:
+    async def _check(self, device: str, version: int, announce: Callable[[], object]) -> None:
         """A new document removes the tombstone, and a full namespace keeps no version, so either will do."""
-        client = self._client
+        client, key = self._client, device.encode()
         kept = await client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)
         if kept.value == b"%d" % version or 0 < cluster_of(client).feature_level < TOMBSTONES_LEVEL:
-            return True
-        return await has_tombstone(client, key)
+            self._lost_versions.pop(device, None)
+            announce()
+        elif await has_tombstone(client, key):
+            announce()
+
+    async def _raise_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
+        """After a failure, the device's next change tries again."""
+        last = self._lost_versions[device]
+        while is_sealed(document := await self._records.read(device)):
+            if visible(document.version, document.record.hidden_versions) <= last:
+                document.count_from(max(last, document.version) + 1)
+                if not await self._records.write(document, document.encoded(), is_optional=True):
+                    continue
+                await resend(device)
+            del self._lost_versions[device]
+            return

@@ -82,7 +82,7 @@ class _Bridge:
         self._revocations, self._presence = Revocations(run), Presence(run)
         self._fetches = Fetches(self._settings, self._presence)
         self._notices = Notices(
-            run.client, self._settings, self._connection, self._fetches, self._revocations
+            run.client, self._settings, self._connection, self._fetches, self._revocations, run.job.home or 0
         )
         records = Records(run.client, run.job.home or 0)
         contacts = Contacts(records, self._fetches, self._tasks)

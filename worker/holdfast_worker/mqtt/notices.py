@@ -98,9 +98,11 @@ class Notices:
         connection: Connection,
         fetches: Fetches,
         revocations: Revocations,
+        home: int = 0,
     ) -> None:
+        """home: as `Job.home`."""
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
-        self._revocations, self._deletions = revocations, Deletions(client)
+        self._revocations, self._deletions = revocations, Deletions(client, home)
         self._watch = self._open()
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int | bytes], _Request] = OrderedDict()
@@ -193,6 +195,7 @@ class Notices:
         if event.kind is EventKind.PUT:
             after = Document(device, value := event.value or b"", event.revision, 0)
             if value == ending_with(value, event.revision):
+                await self._deletions.continue_version(device, self.resend)
                 return self._tell_update(before, after)
             return await self.resend(device)  # it is a copy, whose version only a node can tell
         if event.kind is EventKind.TOUCHED:
