@@ -28,6 +28,7 @@ from holdfast_node.requests import responses
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.stages import COLLECT
+from holdfast_node.rpc.cache.device_operations import LABELS
 
 log = logging.getLogger(__name__)
 
@@ -81,7 +82,7 @@ class PreparedUpdate(Struct):
 
     def result(self, revision: int) -> bytes:
         context = self.updater.context
-        context.traffic.called("Devices/Update", context.now() - self.updater.frame.began)
+        context.traffic.called(LABELS["update_device"], context.now() - self.updater.frame.began)
         if self.has_changed:
             self.response.revision = revision
         return responses.update_result(self.op.sequence, self.response.SerializeToString())

@@ -24,12 +24,11 @@ from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
-from holdfast_node.rpc.cache.device_operations import KINDS, Done, Reader
+from holdfast_node.rpc.cache.device_operations import KINDS, LABELS, Done, Reader
 from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
 
-_LABELS = {kind: f"Devices/{method}" for kind, method in KINDS.items()}
 _WAITED_MS_MAX = 2**32 - 1
 
 
@@ -71,7 +70,7 @@ class StreamOperations:
         return FrameUpdater(self._context, self._service, self._updates, frame)
 
     def _finish(self, kind: str, call: Call, done: Done, outcome: Any, origin: Origin | None) -> None:
-        self._context.traffic.called(_LABELS[kind], self._context.now() - call.began)
+        self._context.traffic.called(LABELS[kind], self._context.now() - call.began)
         if isinstance(outcome, HoldfastError):
             done(outcome.with_traceback(None), origin)
         elif isinstance(outcome, Exception):
@@ -89,7 +88,7 @@ class _Reader:
     def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
         self._names = service.names_of(frame.namespace)
         self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
-        self._count = partial(context.traffic.called, _LABELS["get_device"], context.now() - frame.began)
+        self._count = partial(context.traffic.called, LABELS["get_device"], context.now() - frame.began)
 
     def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
         value = found.value or b""

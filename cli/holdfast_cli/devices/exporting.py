@@ -58,13 +58,14 @@ def export(
             f"no format ends with {ending}: use .json, .jsonl or .csv, optionally followed by .gz"
         )
     form = form or ("csv" if ending == ".csv" else "holdfast")
-    count, ages_ms = 0, set()
+    count, ages_ms, has_rows = 0, set(), False
 
     async def selected(client: Client) -> AsyncIterator[Device]:
-        nonlocal count
+        nonlocal count, has_rows
         async for device in client.devices.list(
             **selection, stamps=form not in ("csv", "ditto"), on_doubt=lambda doubt: note(str(doubt))
         ):
+            has_rows |= device.row_version is not None
             ages_ms.add(device.age_ms)
             progress.show(count := count + 1)
             yield device
@@ -86,6 +87,8 @@ def export(
         places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
         raise CommandError(f"cannot write {places}: {problem.strerror or problem}") from None
     note_age(ages_ms)
+    if has_rows and form != "holdfast":
+        note(f"the format {form} has no row versions: to keep them, use --format holdfast")
     if options.is_json and file is not None:
         print_json({"devices": count})
     remark(options, f"exported {count_text(count, 'device')}")
@@ -132,7 +135,8 @@ def _ours(device: Device) -> Json:
         name: {path: stamp.time_ms for path, stamp in section.stamps.items()}
         for name, section in sections.items()
     }
-    return {"device": device.name, "version": device.version, **sections, "times": times}
+    row = {} if device.row_version is None else {"row_version": device.row_version}
+    return {"device": device.name, "version": device.version, **row, **sections, "times": times}
 
 
 def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:

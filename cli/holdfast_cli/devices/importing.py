@@ -271,7 +271,7 @@ class Import:
         before = effects.sections_of(found.document)
         after = effects.merged(before, effects.sections_of(request.document))
         if not found.HasField("document"):  # an import keeps its version and times
-            new = pb.DevicesImportRequest(device=request.device, document=request.document)
+            new = pb.DevicesImportRequest(device=request.device, document=request.document, partial=True)
             for name, values in after.items():
                 getattr(new.document, name).json = patches.dumps(values)
             if (outcome := await self._import_one(client, new)) == "kept":

@@ -1227,6 +1227,7 @@ type DevicesImportRequest struct {
 	// The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
 	// and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
 	// a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
+	// `row_version` is stored too, and needs feature level 7.
 	Document *DeviceDocument `protobuf:"bytes,3,opt,name=document,proto3" json:"document,omitempty"`
 	// What to do if the document already exists. If true, the sections that have `json` are replaced, the device receives
 	// the difference, and the version never decreases. If false, the document is left unchanged.
@@ -1236,7 +1237,9 @@ type DevicesImportRequest struct {
 	// An idempotency key. See DevicesUpdateRequest.request_id.
 	RequestId string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// See DevicesUpdateRequest.waited_ms.
-	WaitedMs      uint32 `protobuf:"varint,7,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	WaitedMs uint32 `protobuf:"varint,7,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	// True if `desired` has only some of the settings. If the cluster knows none, the device then keeps its others.
+	Partial       bool `protobuf:"varint,8,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1318,6 +1321,13 @@ func (x *DevicesImportRequest) GetWaitedMs() uint32 {
 		return x.WaitedMs
 	}
 	return 0
+}
+
+func (x *DevicesImportRequest) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 type DevicesImportResponse struct {
@@ -3729,7 +3739,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\bprevious\x18\a \x01(\tR\bprevious\x12\x18\n" +
 	"\arollout\x18\b \x01(\tR\arollout\x12\x1d\n" +
 	"\n" +
-	"taken_back\x18\t \x01(\bR\ttakenBack\"\xf8\x01\n" +
+	"taken_back\x18\t \x01(\bR\ttakenBack\"\x92\x02\n" +
 	"\x14DevicesImportRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x127\n" +
@@ -3738,7 +3748,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x06 \x01(\tR\trequestId\x12\x1b\n" +
-	"\twaited_ms\x18\a \x01(\rR\bwaitedMs\"\xe6\x01\n" +
+	"\twaited_ms\x18\a \x01(\rR\bwaitedMs\x12\x18\n" +
+	"\apartial\x18\b \x01(\bR\apartial\"\xe6\x01\n" +
 	"\x15DevicesImportResponse\x12A\n" +
 	"\x06result\x18\x01 \x01(\x0e2).holdfast.v1.DevicesImportResponse.ResultR\x06result\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\"p\n" +

@@ -525,6 +525,7 @@ class DevicesImportRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     device: _builtins.str
@@ -539,11 +540,14 @@ class DevicesImportRequest(_message.Message):
     """An idempotency key. See DevicesUpdateRequest.request_id."""
     waited_ms: _builtins.int
     """See DevicesUpdateRequest.waited_ms."""
+    partial: _builtins.bool
+    """True if `desired` has only some of the settings. If the cluster knows none, the device then keeps its others."""
     @_builtins.property
     def document(self) -> Global___DeviceDocument:
         """The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
         and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
         a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
+        `row_version` is stored too, and needs feature level 7.
         """
 
     def __init__(
@@ -556,10 +560,11 @@ class DevicesImportRequest(_message.Message):
         dry_run: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         waited_ms: _builtins.int = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "document", b"document", "dry_run", b"dry_run", "namespace", b"namespace", "overwrite", b"overwrite", "request_id", b"request_id", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "document", b"document", "dry_run", b"dry_run", "namespace", b"namespace", "overwrite", b"overwrite", "partial", b"partial", "request_id", b"request_id", "waited_ms", b"waited_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

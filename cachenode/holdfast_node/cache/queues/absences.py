@@ -115,7 +115,8 @@ def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> l
 
 
 def _needs_absence(step: Op) -> bool:
-    return step.presence == ABSENT or step.if_revision == 0
+    """The delete of a device is about its row, whatever that holds. Only the document must be absent."""
+    return (step.presence == ABSENT or step.if_revision == 0) and not step.leaves_tombstone
 
 
 def _is_for_database(step: Op) -> bool:

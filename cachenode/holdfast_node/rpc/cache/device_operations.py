@@ -20,6 +20,8 @@ from holdfast_node.shard.origin import Origin
 
 KINDS: Final = {"get_device": "Get", "update_device": "Update", "delete_device": "Delete"}
 """The method of Devices for each kind of operation."""
+LABELS: Final = {kind: f"Devices/{method}" for kind, method in KINDS.items()}
+"""For the metrics."""
 
 Done = Callable[[pb.Result | HoldfastError, Origin | None], None]
 """Receives the outcome, and the origin of the latest answer about the device's key, if there was one."""

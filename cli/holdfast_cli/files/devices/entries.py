@@ -32,7 +32,7 @@ class Entry:
         form: the name of its format, for people.
         desired: None if the file does not have this section, which an overwrite then leaves alone.
             So are `reported` and `labels`.
-        version: None: the file has none.
+        version, row_version: None: the file has none.
         times: by section, ms since 1970 by JSON Pointer. One holds for all fields at or below its path.
         is_message: it is one of a series of changes, of which the highest version counts.
     """
@@ -45,6 +45,7 @@ class Entry:
     version: Any = None
     times: dict[str, dict[str, int]] = field(default_factory=dict)
     is_message: bool = field(default=False, compare=False)
+    row_version: Any = None
 
 
 def shown(value: object) -> str:

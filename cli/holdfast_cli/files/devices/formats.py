@@ -64,8 +64,8 @@ _OF_THINGS: Final = frozenset(
     ("thingId", "attributes", "features", "_revision", "_modified", "_created", "_namespace")
 )
 _OF_OURS: Final = frozenset(
-    "device desired reported labels version times stamps delta revisions created_ms heard_ms point".split()  # noqa: SIM905 - a list would take a line for each
-)
+    ("device", "desired", "reported", "labels", "version", "row_version", "times", "stamps")
+) | {"delta", "revisions", "created_ms", "heard_ms", "point"}
 
 
 class Formats:
@@ -255,6 +255,7 @@ class Formats:
         """Of `device export`, or `device list` or `show` with -o json."""
         self._leave_out(value, _OF_OURS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
+        entry.row_version = value.get("row_version")
         for section in value.keys() & {*_SECTIONS, "labels"}:
             setattr(entry, section, object_at(value, section))
             stamps = object_at(object_at(value, "stamps"), section)

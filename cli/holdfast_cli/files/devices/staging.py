@@ -99,6 +99,7 @@ class Staging:
                 f"version must be from 0 to {IMPORTED_VERSION_MAX}, not {shown(version)}",
             )
         request.document.version = version or 0
+        _add_row_version(request.document, entry)
         for name in SECTIONS:
             values, section = getattr(entry, name), getattr(request.document, name)
             if values is None:
@@ -125,3 +126,13 @@ class Staging:
             valid = {"": usual} | {path: at for path, at in valid.items() if at != usual}
         for path, time_ms in valid.items():
             section.fields.add(path=path, time_ms=time_ms)
+
+
+def _add_row_version(document: pb.DeviceDocument, entry: Entry) -> None:
+    if (version := entry.row_version) is None or entry.desired is None:
+        return
+    if type(version) is not int or not 0 <= version < 2**64:
+        raise RowError(
+            f"device {shown(entry.name)}", f"row_version must be from 0 to 2^64 - 1, not {shown(version)}"
+        )
+    document.row_version = version

@@ -131,10 +131,10 @@ class Imported:
         values: of each section that is given.
     """
 
-    def __init__(self, given: pb.DeviceDocument) -> None:
+    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool = False) -> None:
         if given.version > IMPORTED_VERSION_MAX:
             raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
-        self._given = given
+        self._given, self._is_partial = given, is_partial
         self.values: dict[str, Json] = {}
         for name in SECTIONS:
             section = getattr(given, name)
@@ -147,13 +147,14 @@ class Imported:
                     raise invalid(name, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
 
     def has_values_of(self, document: Document) -> bool:
-        return not any(
+        return self._given.row_version <= document.record.row_version and not any(
             patches.difference(document.values(name), given) for name, given in self.values.items()
         )
 
     def completes(self, document: Document) -> bool:
         """Whether it gives all settings of a partial document. Exports have {} for unknown settings too."""
-        return document.record.is_partial and "desired" in self.values and not document.is_unknown("desired")
+        is_whole = "desired" in self.values and not self._is_partial
+        return is_whole and document.record.is_partial and not document.is_unknown("desired")
 
     def apply(self, document: Document) -> None:
         """Replaces the given sections. A time in the future counts as now."""
@@ -169,4 +170,7 @@ class Imported:
             marks.take_over(document, [marks.EVERYTHING], untried)
         if self.completes(document):
             document.make_known()
+        if self._given.HasField("row_version") and "desired" in self.values:
+            document.record.row_version = self._given.row_version
+            document.make_known()  # even {} is meant, as a deleted row
         document.count_from(self._given.version)

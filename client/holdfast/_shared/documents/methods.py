@@ -33,7 +33,6 @@ from holdfast._shared.documents.store import (
     edited,
     keep_version,
     read_document,
-    read_or_begin,
     write_document,
 )
 from holdfast._shared.documents.update import Update
@@ -170,7 +169,9 @@ async def _complete(store: Store, request: pb.DevicesImportRequest, document: Do
 async def _checked_import(store: Store, request: pb.DevicesImportRequest) -> Imported:
     if not store.home.seals:
         raise unfinished_upgrade("document")
-    imported = Imported(request.document)
+    if request.document.HasField("row_version") and not store.has_rows:
+        raise unfinished_upgrade("row_version", 7)
+    imported = Imported(request.document, is_partial=request.partial)
     if (rules := await store.schema()) and imported.values.get("desired"):
         schema.check(rules, imported.values["desired"])
     return imported
@@ -272,17 +273,12 @@ async def _delete_uncached(store: Store, request: pb.DevicesDeleteRequest) -> pb
         raise invalid("uncached", "cannot be given together with if_revision or if_version")
     is_done = False
     while not is_done:
-        document = await read_or_begin(store, request.device)
+        document = await read_document(store, request.device)
         if not store.has_tombstones:  # only now, because the answer's token comes from a read
             break
-        if not document.key_revision:
-            # Under write-behind, a removal may not depend on a key's absence. So it needs a document first.
-            is_done = await _remove(store, document) or (
-                bool(await write_document(store, document)) and await _remove(store, document)
-            )
-        elif not document.record.is_partial:
+        if document.key_revision and not document.record.is_partial:
             break
-        elif document.is_unknown("desired"):  # the device has synced meanwhile
+        if not document.key_revision or document.is_unknown("desired"):  # at most, the device has synced
             is_done = await _remove(store, document)
         else:  # a patch has come between, and counts as the later write
             document.make_known()

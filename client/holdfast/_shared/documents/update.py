@@ -66,7 +66,7 @@ class Update(writing.Write):
             erased = intents.erased(self._patches, self._replace, self._paths)
             document.note_intents(erased, is_initial=is_initial)
         # A deleted row has none of the required settings.
-        if self.rules and (row is None or self._patches["desired"]):
+        if self.rules and (row is None or document.values("desired")):
             schema.check(self.rules, document.values("desired"))
         return has_changed
 

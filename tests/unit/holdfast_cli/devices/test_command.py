@@ -222,3 +222,31 @@ def test_a_row_version_replaces_the_settings_unless_it_is_older(console):
     assert "row version: 5\n" in device(console, "show lamp-1").stdout
     device(console, "set lamp-1 {} --row-version 6")
     assert (desired(console), console.json("device", "show", "lamp-1")["row_version"]) == ({}, 6)
+
+
+def test_a_row_of_nulls_is_a_deleted_row_for_a_schema_too(console):
+    device(console, "schema --file -", '{"required": ["net"]}')
+
+    assert device(console, """set lamp-1 '{"net": null}' --row-version 2""").exit_code == 0
+    assert desired(console) == {}
+
+
+def test_an_export_keeps_the_version_of_a_row(console):
+    device(console, "set lamp-1 a=8 --row-version 8")
+    device(other := Console(), "import -", device(console, "export").stdout)
+
+    device(other, "set lamp-1 a=7 --row-version 7")
+
+    assert desired(other) == {"a": 8}
+    assert "has no row versions" in device(console, "export --format aws").stderr
+
+
+@pytest.mark.parametrize(("flag", "is_full"), [("--merge", False), ("", True)])
+def test_a_merge_into_an_emptied_namespace_leaves_a_device_its_other_settings(console, flag, is_full):
+    point = console.json("device", "sync", "lamp-1")["point"]
+    console.run("del", "lamp-1")
+
+    device(console, f"import - {flag}", '{"device": "lamp-1", "desired": {"a": 1}}')
+
+    synced = console.json("device", "sync", "lamp-1", "--since", point)
+    assert (synced["patch"], synced["full"]) == ({"a": 1}, is_full)
