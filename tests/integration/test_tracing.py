@@ -184,7 +184,7 @@ def test_the_sdk_traces_keys_lists_and_devices(cluster, collector, program):
         trace_id,
         "request > holdfast.put > put > disk",
         "request > holdfast.get_many > get",
-        "request > holdfast.Devices/Update > holdfast.v1.Cache/Stream > compare_and_set",
+        "request > holdfast.Devices/Update > compare_and_set > disk",
         "request > holdfast.increment WRONG_TYPE > increment WRONG_TYPE",
     )
     assert paths(collector, trace_id).count("request > holdfast.put") == 1

@@ -355,6 +355,7 @@ class Device:
     """The store of one document, whose updates reach the table `t`."""
 
     now_ms, age_ms, found_tombstone, has_rows, home = 1000, 0, False, True, Home(1, is_stored=True)
+    has_tombstones, elapsed_ms = True, 0
 
     def __init__(self, database: Database) -> None:
         kind = "text" if database.is_sqlite else "jsonb"
@@ -367,8 +368,6 @@ class Device:
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
-
-    peek = read
 
     async def schema(self) -> str:
         return ""

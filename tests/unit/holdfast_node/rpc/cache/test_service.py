@@ -372,6 +372,9 @@ def test_refused_calls_are_freed_without_the_garbage_collector(
 ) -> None:
     """They hold their requests and the port's buffers, so a flood would cause long pauses."""
     nowhere = pb.Key(namespace="nope", key=b"k")
+    kinds = (Call, StatusError, HoldfastError)
+    # Those of earlier tests must not become garbage meanwhile.
+    _kept = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
 
     async def main() -> list[str]:
         async with one_node(config_of(tmp_path)) as channel:
@@ -390,7 +393,6 @@ def test_refused_calls_are_freed_without_the_garbage_collector(
                 await refusal(stub.Put(pb.PutRequest(key=KEY)))
             await led(channel)
             gc.collect()
-            kinds = (Call, StatusError, HoldfastError)
             return [repr(each) for each in gc.garbage if isinstance(each, kinds)]
 
     try:
