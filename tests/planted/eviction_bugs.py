@@ -19,7 +19,7 @@ EVICTION_BUGS = (
                 "holdfast_node.cache.state",
                 "        victims = batch.victims\n",
                 "        victims = batch.victims\n"
-                "        if victims is not None and decoded is None and batch.runs:\n"
+                "        if victims is not None and batch.runs and not batch.runs[0].decoded:\n"
                 "            items = sorted(self.scan().items, key=lambda item: item.revision)\n"
                 "            oldest = [item.key for item in items[: len(victims.before)]]\n"
                 "            victims = victims._replace(before=oldest)\n",
@@ -35,7 +35,7 @@ EVICTION_BUGS = (
             Edit(
                 "holdfast_node.cache.state",
                 "        victims = batch.victims\n",
-                "        victims = None if decoded is None and batch.runs else batch.victims\n",
+                "        victims = None if batch.runs and not batch.runs[0].decoded else batch.victims\n",
             ),
         ),
     ),
