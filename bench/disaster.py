@@ -22,7 +22,7 @@ from pathlib import Path
 import holdfast
 from holdfast_cli.backup.manifest import pieces
 from holdfast_cli.backup.store import Folder
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 
 from tests.certificates import variables
 from tests.integration.command_line import COMMAND

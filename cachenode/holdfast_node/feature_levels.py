@@ -65,6 +65,7 @@ FEATURES: Final = {
         "updates of devices can carry the version of a database row",
         "write-behind stores only the fields of a device that were written",
         "write-behind does not take an uncached key for a missing row, and stores busy counters",
+        "values are compressed and snapshots hold pages, so nodes take more keys and start sooner",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -107,6 +108,7 @@ TRIALS_LEVEL: Final = 6
 REFUSED_COUNTS_LEVEL: Final = 6
 
 TOMBSTONES_LEVEL: Final = 7
+PAGES_LEVEL: Final = 7
 ROWS_LEVEL: Final = 7
 UNCACHED_ROWS_LEVEL: Final = 7
 

@@ -228,8 +228,6 @@ IDEMPOTENCY_TABLE_BYTES_MAX: Final = REPEAT_TABLE_BYTES_MAX // 2
 KEY_OVERHEAD_BYTES: Final = 64
 # Of the deleted devices that a shard remembers, counted like keys. Beyond it the oldest are forgotten.
 TOMBSTONES_BYTES_MAX: Final = 8 * MIB
-# A dict of 512 keys is copied in about 5 us (at the first write after a freeze) and split in about 100 us.
-BUCKET_KEYS_MAX: Final = 512
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB
 BUDGET_BYTES_MAX: Final = MIB * MIB
 CONSUMERS_MAX: Final = 16
@@ -255,7 +253,7 @@ CHUNK_BYTES_MAX: Final = 256 * KIB
 
 # ---- a node's memory (quotas/memory.py) --------------------------------------------------------------
 
-# The memory that a key and a deadline take besides what counts against the budget.
+# The memory that a key and a deadline take in release 0.5.0, besides what counts against the budget.
 KEY_MEMORY_BYTES: Final = 112
 DEADLINE_MEMORY_BYTES: Final = 80
 # Of a node's memory for keys: what namespaces that never evict may fill. Beyond it: OUT_OF_SPACE. The rest
@@ -272,7 +270,7 @@ LEAST_BUFFERS_SHARE: Final = 0.2
 
 # ---- reshape (a Seal beyond these limits is refused as an unknown entry) --------------------------------
 
-# Usually a shard becomes two. For each target, applying the Seal takes a pass over the buckets and sessions.
+# Usually a shard becomes two. For each target, applying the Seal takes a pass over the pages and sessions.
 SEAL_TARGETS_MAX: Final = 16
 SEAL_SOURCES_MAX: Final = 16
 # More than any group needs.
@@ -325,4 +323,3 @@ assert REPEAT_VALUE_BYTES_MAX <= REPEAT_SESSION_VALUE_BYTES_MAX <= REPEAT_TABLE_
 assert MESSAGE_BYTES_MAX < NODE_RECEIVED_BYTES_MAX * LEAST_BUFFERS_SHARE, (
     "the largest request must always fit"
 )
-assert BUCKET_KEYS_MAX >= 4, "a bucket must be worth splitting"

@@ -19,9 +19,9 @@ serve = NodeParts.serve
 async def serve_and_alter(parts: NodeParts) -> None:
     def alter() -> None:
         for shard in parts._core.local_replicas.shards.values():
-            buckets = shard.state._space.buckets
-            if record := buckets.get(KEY):
-                buckets.set(KEY, record[:-1] + b"?")
+            pages = shard.state._space.pages
+            if record := pages.get(KEY):
+                pages.set(KEY, record[:-1] + b"?")
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, alter)
     await serve(parts)

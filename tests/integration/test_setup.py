@@ -289,7 +289,7 @@ def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, mo
     alone, billing = hosts.seeds[0], hosts.certificates.client("billing")
     files = [Path(file).read_bytes() for file in (billing.ca, billing.key, billing.cert)]
 
-    async def crash(_parts) -> None:
+    async def crash(*_) -> None:
         raise OSError("the power fails")
 
     async def scenario() -> None:

@@ -131,9 +131,9 @@ CACHE_BUGS = (
                 "holdfast_node.shard.shard",
                 "            raise UnknownEntry(str(problem)) from problem\n",
                 "            raise UnknownEntry(str(problem)) from problem\n"
-                "        late = state._space.deadlines.due(self.clock.wall_ms(), 1000)\n"
-                "        if late and data[0] == EXPIRE:\n"
-                "            state._space.expire(late)\n",
+                "        late, wall_ms = state._space.deadlines, self.clock.wall_ms()\n"
+                "        if late.has_due(wall_ms) and data[0] == EXPIRE:\n"
+                "            state._space.expire(late.take(wall_ms, 1000))\n",
             ),
         ),
     ),

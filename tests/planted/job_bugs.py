@@ -63,7 +63,7 @@ MIRROR_BUGS = (
         "A promotion raises the revision of the shard, but not those of its keys.",
         _MIRROR,
         "A promotion. The fencing token of a lock that the source has granted beats that of a mirrored one.",
-        (Edit(_STEPS, "        if before < revision:\n", "        if before < min(0, revision):\n"),),
+        (Edit(_STEPS, "(record)[1] < revision:\n", "(record)[1] < min(0, revision):\n"),),
     ),
 )
 WRITE_BEHIND_BUGS = (

@@ -80,8 +80,8 @@ PUT_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.operations",
-                "space.buckets.deadlines.count",
-                "(False and space.buckets.deadlines.count)",
+                "space.pages.deadlines.count",
+                "(False and space.pages.deadlines.count)",
             ),
         ),
     ),
@@ -92,22 +92,22 @@ PUT_BUGS = (
         "a key with a time to live gets a value of the same size without one",
         (
             Edit(
-                "holdfast_node.cache.keyspace.buckets",
-                "old[9:17] != record[9:17]",
-                "old[9:17] != record[9:17] != NO_DEADLINE",
+                "holdfast_node.cache.keyspace.page",
+                "if was_first_due:",
+                "if was_first_due and record is None:",
             ),
         ),
     ),
     Bug(
         "put-changes-image",
-        "a put changes a bucket that a snapshot is reading",
+        "a put replaces a page that a snapshot is reading",
         _DETERMINISM,
         "a key gets a value of the same size during a snapshot",
         (
             Edit(
-                "holdfast_node.cache.keyspace.buckets",
-                "records = bucket.records if not bucket.shared else bucket.writable()\n        old",
-                "records = bucket.records or bucket.writable()\n        old",
+                "holdfast_node.cache.keyspace.pages",
+                "self._starts.copy(), self._pages.copy()",
+                "self._starts.copy(), self._pages or []",
             ),
         ),
     ),

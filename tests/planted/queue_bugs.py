@@ -37,8 +37,8 @@ QUEUE_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.encoding.snapshot",
-                "queue.parts[at].append(keys, records)",
-                "at and queue.parts[at].append(keys, records)",
+                "if part.discarded else queue.records",
+                "if part.discarded else Pages()",
             ),
         ),
     ),
@@ -92,8 +92,8 @@ QUEUE_BUGS = (
         (
             Edit(
                 _CONSUMING,
-                "space.buckets, refusals, page.revision,",
-                "space.buckets, refusals, space.revision,",
+                "space.pages, refusals, page.revision,",
+                "space.pages, refusals, space.revision,",
             ),
         ),
     ),

@@ -239,7 +239,7 @@ def models_after(models: list[Model], calls: list[Asked], state: Any) -> list[Mo
 
     They differ in the request ids that they know: a write in doubt may be recorded without a change.
     """
-    changes = changes_of(state.events_after(0))
+    changes = changes_of(list(state.events_after(0)))
     items = [(item.key, item.value, item.revision, item.ttl_ms > 0) for item in state.scan().items]
     answers = {at: comparable(asked.ending) for at, asked in enumerate(calls) if not is_unknown(asked.ending)}
     found, seen = {}, set()

@@ -27,7 +27,7 @@ from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
-from holdfast_node.cache.keyspace import buckets
+from holdfast_node.cache.keyspace import pages
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
 from holdfast_node.cache.results import ChangePage
 from holdfast_node.mirror.roles import UNSEEN_REVISIONS
@@ -38,8 +38,8 @@ SEEDS = 20
 STEPS = 500
 VISITS_MAX = 3
 """Of one step, so that many end before their range does."""
-BUCKET_KEYS_MAX = 3
-"""So that a queue has several buckets."""
+PAGE_KEYS_MAX = 3
+"""So that a queue has several pages."""
 CONSUMER = Consumer(1, "mirror", bytes_max=550, starts_over=True)
 FOLLOWING = Mirror(Role.FOLLOWING, "source", 1, CONSUMER.id)
 Content = tuple[bytes, bool] | None
@@ -245,7 +245,7 @@ def run(seed: int) -> Counter[str]:
     try:
         with (
             patch.object(limits, "DELETE_VISITS_MAX", VISITS_MAX),
-            patch.multiple(buckets, BUCKET_KEYS_MAX=BUCKET_KEYS_MAX, _JOIN_KEYS_MAX=BUCKET_KEYS_MAX - 1),
+            patch.multiple(pages, PAGE_KEYS_MAX=PAGE_KEYS_MAX),
         ):
             regions.run()
     except AssertionError as problem:

@@ -190,7 +190,7 @@ def test_a_restored_state_behaves_like_a_live_one(
         assert lived.digest() == twin.digest()
         assert lived.oldest_revision == twin.oldest_revision
         oldest = lived.oldest_revision
-        assert lived.events_after(oldest) == twin.events_after(oldest)
+        assert list(lived.events_after(oldest)) == list(twin.events_after(oldest))
         assert lived.stats() | {"evicted_total": 0, "expired_total": 0} == twin.stats() | {
             "evicted_total": 0,
             "expired_total": 0,

@@ -61,7 +61,7 @@ def test_rows_have_the_results_and_events_of_single_operations(entries, units, b
         (result,) = apply(by_columns, put_many(puts, 1 + 10 * at), **how)
         expected = apply(one_by_one, *singles(puts, 1 + 10 * at), **how)
         assert list(result.many.revisions) == [each.revision for each in expected]
-    assert by_columns.events_after(0) == one_by_one.events_after(0)
+    assert list(by_columns.events_after(0)) == list(one_by_one.events_after(0))
     assert by_columns.stats() == one_by_one.stats()
     asked = pb.Operation(sequence=1, get_many=pb.GetMany(keys=KEYS)).SerializeToString()
     for hidden in (0, STAMP + 40):

@@ -16,9 +16,9 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.keyspace import buckets, history
-from holdfast_node.cache.keyspace.bucket import HEADER
+from holdfast_node.cache.keyspace import event_log, history, pages
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
+from holdfast_node.cache.keyspace.record import HEADER
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
@@ -111,7 +111,7 @@ def test_a_part_does_what_the_model_of_its_range_does(
             )
             deadlines = [held.deadline for held in twin.keys.values() if held.deadline]
             assert part.next_deadline() == min(deadlines, default=None)
-            assert told(part.events_after(0)) == [event[1:] for event in twin.events]
+            assert told(list(part.events_after(0))) == [event[1:] for event in twin.events]
         assert (state.digest(), state.scan()) == (digest, reads)
 
 
@@ -142,12 +142,12 @@ def test_trimming_of_a_part_depends_only_on_the_log(
                     part.apply(mine)
                     assert part.digest() == lived.digest()
                     oldest = part.oldest_revision
-                    assert part.events_after(oldest) == lived.events_after(oldest)
+                    assert list(part.events_after(oldest)) == list(lived.events_after(oldest))
 
 
 def small(make: Callable[[], State]) -> State:
-    """A state whose buckets hold at most four keys, so that its layout differs."""
-    with mock.patch.object(buckets, "BUCKET_KEYS_MAX", 4), mock.patch.object(buckets, "_JOIN_KEYS_MAX", 1):
+    """A state whose pages hold at most four keys, so that its layout differs."""
+    with mock.patch.object(pages, "PAGE_KEYS_MAX", 4), mock.patch.object(event_log, "BLOCK_EVENTS", 3):
         return make()
 
 
@@ -223,7 +223,7 @@ def test_joined_parts_have_the_keys_of_both(
             assert now.deadline_ms == (was.deadline_ms and was.deadline_ms + stamp - part.stamp_ms)
     assert whole.key_count == sum(part.key_count for part in parts)
     assert whole.byte_count == sum(part.byte_count for part in parts)
-    deadlines = [HEADER.unpack_from(record)[2] for _, record in whole._space.buckets.items()]
+    deadlines = [HEADER.unpack_from(record)[2] for _, record in whole._space.pages.items()]
     assert whole.next_deadline() == min(filter(None, deadlines), default=None)
     for entry in [*left_log, *right_log]:
         assert whole.apply(entry) == twin.apply(entry)

@@ -143,7 +143,8 @@ def comparable(result):
 
 def fingerprint(seed, monkeypatch):
     """Also checks that an image keeps its digest while the next entry is applied."""
-    monkeypatch.setattr("holdfast_node.cache.keyspace.buckets.BUCKET_KEYS_MAX", 4)
+    monkeypatch.setattr("holdfast_node.cache.keyspace.pages.PAGE_KEYS_MAX", 4)
+    monkeypatch.setattr("holdfast_node.cache.keyspace.event_log.BLOCK_EVENTS", 3)
     if seed % 4 == 0:
         monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 30 * limits.REPEAT_RECORD_BYTES)
     log, seen = Entries(seed), hashlib.sha256()
@@ -170,8 +171,8 @@ def test_results_events_and_digest_are_those_of_the_release(seed, monkeypatch):
     assert fingerprint(seed, monkeypatch) == json.loads(RELEASED.read_text())[seed]
 
 
-def test_many_new_keys_leave_no_bucket_too_large():
-    """After a PutMany, buckets are split several times if necessary."""
+def test_many_new_keys_leave_no_page_too_large():
+    """After a PutMany, pages are split several times if necessary."""
     state, count = State(), 5000
     for first in range(0, count, 1000):
         rows = range(first, first + 1000)
@@ -185,7 +186,7 @@ def test_many_new_keys_leave_no_bucket_too_large():
         state.apply(encode_batch(STAMP, [Run(SESSIONS[0], 0, [operation])], has_columns=True))
 
     assert state.key_count == count
-    assert max(len(bucket.records) for bucket in state._space.buckets.buckets_from()) <= 512
+    assert max(page.key_count for page in state.pages.image()[1]) <= 48
     assert [item.key for item in state.scan(limit=1000).items] == [b"%05d" % n for n in range(1000)]
 
 

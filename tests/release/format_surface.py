@@ -12,6 +12,17 @@ from tests.release.comparing import differences
 
 ADDED: Final[dict[str, int]] = {
     "layouts <BQ": 7,
+    "layouts <HHH17s": 7,
+    "messages holdfast_node.v1.MemoryReport replicas": 7,
+    "messages holdfast_node.v1.ReplicaMemory": 7,
+    "messages holdfast_node.v1.NamespaceMetadata uncompressed": 7,
+    "messages holdfast_node.v1.PlacementNamespace uncompressed": 7,
+    "messages holdfast_node.v1.PlacementSetNamespace uncompressed": 7,
+    "messages holdfast_node.v1.Chunk dictionary": 7,
+    "messages holdfast_node.v1.Records pages": 7,
+    "messages holdfast_node.v1.Page": 7,
+    "messages holdfast_node.v1.Events block": 7,
+    "messages holdfast_node.v1.EventBlock": 7,
     "messages holdfast.v1.Change bounded": 7,
     "messages holdfast.v1.Change changed_at": 7,
     "messages holdfast.v1.Change inserted_at": 7,
@@ -45,6 +56,8 @@ WITHOUT_LEVEL: Final = {
     # Only a node that knows it asks for it.
     "holdfast_node.v1.RawWatchResponse.token",
     # Hints that are never stored. An earlier release skips them, and their absence means "not known".
+    "holdfast_node.v1.MemoryReport.unpacked_kept_bytes",
+    "holdfast_node.v1.ReplicaReport.memory_bytes",
     "holdfast_node.v1.Report.reached_nodes",
     "holdfast_raft.v1.HeartbeatReplies.reached_nodes",
     "holdfast_raft.v1.HeartbeatReplies.is_unfit",
@@ -62,7 +75,7 @@ def describe() -> Described:
     from holdfast._shared.documents import connections, home
     from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
-    from holdfast_node.cache.keyspace import bucket, keyspace
+    from holdfast_node.cache.keyspace import keyspace, page, record
     from holdfast_node.cache.queues import change_queue, marks
     from holdfast_node.monitoring import read_sample
     from holdfast_node.node import data_directory
@@ -72,7 +85,7 @@ def describe() -> Described:
     from holdfast_raft.transport import stream
     from holdfast_raft.wal import committed_index, records
 
-    modules = (commands, snapshot, bucket, change_queue, marks, keyspace, home, connections, image)
+    modules = (commands, snapshot, record, page, change_queue, marks, keyspace, home, connections, image)
     modules += (files, committed_index, records, stream, read_sample)
     return {
         "level": feature_levels.LEVEL_MAX,

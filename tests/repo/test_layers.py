@@ -243,6 +243,7 @@ STOPS_AT = {
     "holdfast_node.v1": (
         "holdfast_node.cache.encoding.commands",
         "holdfast_node.cache.encoding.operations",
+        "holdfast_node.cache.encoding.page_chunks",
         "holdfast_node.cache.encoding.snapshot",
         "holdfast_node.placement.commands",
         "holdfast_node.placement.image",

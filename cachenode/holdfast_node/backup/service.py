@@ -18,10 +18,12 @@ from holdfast_raft.errors import RaftError
 from holdfast_node.backup.catalog import CatalogCalls, formed_for, own_restore
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
-from holdfast_node.cache.keyspace.bucket import counted_bytes
+from holdfast_node.cache.encoding.snapshot import Image
+from holdfast_node.cache.keyspace.record import counted_bytes
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -36,6 +38,7 @@ LOAD_PERCENT_DEFAULT = 20
 READERS_MAX = 4
 STALLED_S = 120.0
 """Timeout for a stalled reader, whose image keeps old values in memory."""
+MEMORY_CHECK_S = 0.1
 PROPOSAL_S = 10.0
 COUNT_S = 3.0
 """How long a write of records and a count of keys may take, unless the caller's deadline is later."""
@@ -87,37 +90,62 @@ class BackupService:
                 raise stopped(shard.group)
             if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
                 raise closed
-            try:
-                await self._send_image(shard, request, call, is_stale)
-            except TimeoutError:
-                raise error(Reason.DEADLINE, f"the backup took no keys for {STALLED_S:g} s") from None
+            await self._send_while_room(shard, request, call, is_stale)
 
-    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, call: Call, stale: bool) -> None:
-        rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
-        image = shard.state.freeze()
+    async def _send_while_room(
+        self, shard: Shard, request: pb.ReadShardRequest, call: Call, stale: bool
+    ) -> None:
+        image, sending = shard.state.freeze(), asyncio.timeout(None)
+        guard = asyncio.create_task(self._end_when_full(image, sending))
         try:
-            head = pb.ReadShardResponse(
-                shard=shard_message(shard.entry),
-                index=shard.group.applied_index,
-                revision=image.revision,
-                stamp_ms=shard.time_ms(),
-                keys=image.key_count,
-                stale=stale,
+            async with sending:
+                await self._send_image(shard, image, request, call, stale)
+        except TimeoutError:
+            if sending.expired():
+                message = "this node has no memory for the shard's old values while so many are overwritten"
+                raise error(Reason.BUSY, message, retry_after_ms=1000) from None
+            raise error(Reason.DEADLINE, f"the backup took no keys for {STALLED_S:g} s") from None
+        finally:
+            guard.cancel()
+            image.release()
+
+    async def _send_image(
+        self, shard: Shard, image: Image, request: pb.ReadShardRequest, call: Call, stale: bool
+    ) -> None:
+        rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
+        head = pb.ReadShardResponse(
+            shard=shard_message(shard.entry),
+            index=shard.group.applied_index,
+            revision=image.revision,
+            stamp_ms=shard.time_ms(),
+            keys=image.key_count,
+            stale=stale,
+        )
+        async with asyncio.timeout(STALLED_S):
+            await call.send(head)
+        began = system.thread_cpu()
+        for places, records in image.records():
+            if not call.caller.is_local:
+                await self._context.gate.settled()
+            authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
+            response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
+            await asyncio.sleep(
+                0 if self._is_pressed(image, HIGH_SHARE) else rest * (system.thread_cpu() - began)
             )
             async with asyncio.timeout(STALLED_S):
-                await call.send(head)
+                await call.send(response)
             began = system.thread_cpu()
-            for places, records in image.records():
-                if not call.caller.is_local:
-                    await self._context.gate.settled()
-                authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
-                response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
-                await asyncio.sleep(rest * (system.thread_cpu() - began))
-                async with asyncio.timeout(STALLED_S):
-                    await call.send(response)
-                began = system.thread_cpu()
-        finally:
-            image.release()
+
+    def _is_pressed(self, image: Image, used_share: float) -> bool:
+        """Whether the node uses more than this share of its memory, and the image pins much of it."""
+        memory = self._core.agent.memory
+        is_high = memory.used_bytes > used_share * memory.limit_bytes
+        return is_high and image.pinned_bytes > memory.limit_bytes * BUFFER_SHARE / READERS_MAX
+
+    async def _end_when_full(self, image: Image, sending: asyncio.Timeout) -> None:
+        while not self._is_pressed(image, HIGH_SHARE + BUFFER_SHARE):  # noqa: ASYNC110 - reports wake nobody
+            await asyncio.sleep(MEMORY_CHECK_S)
+        sending.reschedule(0)
 
     async def _record(self, request: pb.RecordBackupRequest, _: Call) -> pb.RecordBackupResponse:
         self._times.record(self._context.wall_ms() // 1000, is_partial=request.partial)
@@ -180,8 +208,8 @@ class BackupService:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
-        if (no_disk := shard.refusal_of_growth()) is not None:
-            raise no_disk
+        if (no_room := shard.refusal_of_growth()) is not None:
+            raise no_room
         size_bytes = sum(map(counted_bytes, keys.places, keys.records))
         if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

@@ -45,6 +45,7 @@ class Content(QueuedKeyspace, MirroredKeyspace):
             or history.byte_count > policy.history_bytes
         ):
             history.trim(policy.history_events, policy.history_bytes, self.level)
+        history.events.pack()
 
     def set_policy(self, policy: Policy) -> None:
         """Also starts the queues of new consumers, and drops those of former ones."""

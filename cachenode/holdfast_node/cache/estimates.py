@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.op import (
     COMPARE_AND_SET,
     DELETE,
@@ -50,7 +50,7 @@ def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
         for key, value in rows:
             size = len(key) + len(value) + KEY_OVERHEAD_BYTES
             written += size
-            old = space.buckets.get(key)
+            old = space.pages.get(key)
             more_bytes += size if old is None else max(0, len(value) + HEADER_BYTES - len(old))
             more_keys += old is None
         if more_bytes > before:
@@ -60,11 +60,11 @@ def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
 
 def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
     """Whether each write puts a new key, without a condition, that the budget has no room for. Exact."""
-    room = space.policy.budget_bytes - space.buckets.byte_count
+    room = space.policy.budget_bytes - space.pages.byte_count
     return all(
         op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
     ) and all(
-        len(key) + len(value) + KEY_OVERHEAD_BYTES > room and space.buckets.get(key) is None
+        len(key) + len(value) + KEY_OVERHEAD_BYTES > room and space.pages.get(key) is None
         for rows in _writes(ops)
         for key, value in rows
     )
@@ -105,7 +105,7 @@ def too_large(size_bytes: int) -> str:
 
 def answer_bytes(space: Keyspace, op: Op) -> int:
     """Bytes of the values that the write would return if it were applied now."""
-    record = space.buckets.get
+    record = space.pages.get
     if op.txn is None:
         return _value_bytes(record(op.key)) if op.return_previous else 0
     written: dict[bytes, int] = {}  # sizes of the values that earlier steps write

@@ -6,8 +6,8 @@ stamp and level count. If the clock of one was ahead, the deadlines of the other
 that their keys and session records keep their remaining time. A slice of the namespace's limits is divided in
 proportion to the keys, or added up: the sum of all slices never grows here.
 
-The dicts of keys and session records are shared and copied on write. A hand-over therefore takes time for the
-number of buckets, sessions and events, not of keys.
+Pages and the dicts of session records are shared with the source. A hand-over therefore takes time for the
+number of pages, sessions and events, not of keys.
 
 The keys of a backup (feature level 2) or of a survivor all get one new revision, above any that a client has
 seen, and the history starts after it. So an old compare-and-set fails, and an old watch point is COMPACTED.
@@ -21,7 +21,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import reduce
-from itertools import islice
 from operator import attrgetter
 
 from holdfast.keys import KeyRange
@@ -29,8 +28,8 @@ from holdfast.units import EVERYWHERE
 
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import RestoredKeys
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import History
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import INT64_MAX
 from holdfast_node.cache.policy import Policy
@@ -38,7 +37,7 @@ from holdfast_node.cache.queues.lost import LostWrites
 from holdfast_node.cache.sessions import Sessions
 from holdfast_node.feature_levels import REAL_TIME_LEVEL
 
-STEP_KEYS = 2048
+STEP_PAGES = 32
 
 
 def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
@@ -47,7 +46,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     part.revision, part.stamp_ms, part.level = space.revision, space.stamp_ms, space.level
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
-    part.buckets = space.buckets.cut(start, end)
+    part.pages = space.pages.cut(start, end)
     part.tombstones = space.tombstones.cut(start, end)
     part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
@@ -84,7 +83,7 @@ def joined(
         whole.set_policy(whole.policy._replace(**settings))
     whole.hand = spaces[0].hand
     for space, shift_ms in zip(spaces, shifts, strict=True):
-        whole.buckets = whole.buckets.joined(space.buckets.shifted(shift_ms) if shift_ms else space.buckets)
+        whole.pages = whole.pages.joined(space.pages.shifted(shift_ms) if shift_ms else space.pages)
         whole.tombstones = whole.tombstones.joined(space.tombstones)
         for number, queue in whole.queues.items():
             if (following := space.queues.get(number)) is not None:
@@ -143,15 +142,13 @@ def restore(space: Content, keys: RestoredKeys) -> None:
             if deadline_ms <= keys.stamp_ms:
                 continue
             deadline_ms = min(space.stamp_ms + deadline_ms - keys.stamp_ms, INT64_MAX)
-        space.buckets.set(
-            place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
-        )
+        space.pages.set(place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:])
     for queue in space.queues.values():
         queue.copy_again(space.revision)
         queue.first_revision = space.revision
     # The slice grows with the keys, or they would be evicted although their namespace has room.
     sizes = map(max, space.policy.slice, space.used())
-    space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
+    space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.pages.byte_count))
 
 
 def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: int) -> Iterator[None]:
@@ -168,7 +165,8 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
         new.queues[number].copy_again(revision)
         new.queues[number].first_revision = revision
         new.queues[number].forgotten_revision = queue.forgotten_revision and revision
-    packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
-    while some := list(islice(items, STEP_KEYS)):
-        new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])
+    starts, pages = old.pages.cut(start, end).image()
+    for at in range(0, len(pages), STEP_PAGES):
+        some = slice(at, at + STEP_PAGES)
+        new.pages.extend(starts[some], [page.renumbered(revision) for page in pages[some]])
         yield

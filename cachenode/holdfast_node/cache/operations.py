@@ -15,7 +15,7 @@ state.py handles retries and deadlines of operations; encoding/operations.py val
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from holdfast._shared.revised import ending_with
 from holdfast.errors import Reason
@@ -26,10 +26,10 @@ from msgspec.structs import replace
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace import tombstones
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW, make_room
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.op import (
     ABSENT,
     COMPARE_AND_SET,
@@ -179,7 +179,7 @@ def write(space: Keyspace, op: Op) -> OpResult:
     if op.range is not None:
         return _delete_range(space, op)
     key = op.key
-    old = space.live(key) if space.buckets.deadlines.count else space.buckets.get(key)
+    old = space.live(key) if space.pages.deadlines.count else space.pages.get(key)
     revision = space.revision + 1
     result, event, record = _STEPS[kind](op, old, space.stamp_ms, revision)
     if op.leaves_tombstone and not result.error:
@@ -226,7 +226,7 @@ def _selected_keys(space: Keyspace, op: Op) -> tuple[list[tuple[bytes, bytes]], 
     span, among = op.range, op.among
     assert span is not None, "only deletes of a range come here"
     selected: list[tuple[bytes, bytes]] = []
-    for visited, item in enumerate(space.buckets.items(span.start, span.end)):
+    for visited, item in enumerate(space.pages.items(span.start, span.end)):
         if len(selected) == limits.DELETE_KEYS_MAX or visited == limits.DELETE_VISITS_MAX:
             if among is not None and space.level >= ACCESS_LEVEL:
                 return selected, _next_among(item[0], among, span.end)
@@ -245,13 +245,13 @@ def holds(compare: Compare, record: bytes | None) -> bool:
 
 def branch(space: Keyspace, txn: Transaction) -> tuple[Op, ...]:
     """The steps that the compares of a transaction choose now."""
-    succeeds = all(holds(compare, space.buckets.get(compare.key)) for compare in txn.compares)
+    succeeds = all(holds(compare, space.pages.get(compare.key)) for compare in txn.compares)
     return txn.then if succeeds else txn.otherwise
 
 
 def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
     """The steps that a write would take now, by its conditions: itself, a branch of a Txn, or none."""
-    record_of = space.buckets.get
+    record_of = space.pages.get
     steps = (op,) if op.txn is None else branch(space, op.txn)
     firsts = {step.key: step for step in reversed(steps)}  # later steps find another record
     return () if any(_condition(step, record_of(key)) for key, step in firsts.items()) else steps
@@ -259,7 +259,7 @@ def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
 
 def expire_named(space: Keyspace, op: Op) -> None:
     """Expires those of the operation's keys that are due, as the operation itself would."""
-    record_of, keys = space.buckets.get, op.keys()
+    record_of, keys = space.pages.get, op.keys()
     if due := [key for key in keys if (record := record_of(key)) is not None and space.is_due(record)]:
         space.expire(due)
 
@@ -269,7 +269,7 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
     assert op.txn is not None, "the decoder gives every Txn its parts"
     compares, then, otherwise = op.txn
     keys = op.keys()
-    before = {key: space.buckets.get(key) for key in keys}
+    before = {key: space.pages.get(key) for key in keys}
     expired = [key for key, record in before.items() if record is not None and space.is_due(record)]
     if expired:
         space.expire(expired)
@@ -329,9 +329,9 @@ def _room_for(
 def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpResult:
     """Serves a Get, GetMany or Scan. Changes nothing."""
     if op.kind == GET:
-        return found(space.buckets.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
+        return found(space.pages.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
     if op.many is not None:
-        return _found_many(space.buckets.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at)
+        return _found_many(space.pages.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at)
     assert op.range is not None, "the remaining read is Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
@@ -340,7 +340,7 @@ def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpRe
     return OpResult(page=page)
 
 
-def _found_many(records: list[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
+def _found_many(records: Iterable[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
     """The result of a GetMany. It ends like a page of a scan, with the value that reaches the size."""
     revisions, values, ttls = [], [], []
     room = limits.SCAN_BYTES_MAX
@@ -378,7 +378,7 @@ def scan(
     items: list[Item] = []
     size = 0
     stamp_ms = now_ms or space.stamp_ms
-    for visited, (key, record) in enumerate(space.buckets.items(start, end)):
+    for visited, (key, record) in enumerate(space.pages.items(start, end)):
         # Keys that are not returned count too, so that the cost of a page is bounded.
         if len(items) >= items_max or size >= bytes_max or visited >= limits.SCAN_VISITS_MAX:
             return Page(tuple(items), key if among is None else _next_among(key, among, end))

@@ -227,6 +227,7 @@ class MemoryBound(NamedTuple):
         queue_bytes: for each change queue; None: no bound.
         why_no_growth: too many disks are full for any write that adds something; for callers.
         is_by_disk: a disk bounds the budget of a shard that evicts, and not memory.
+        why_no_overwrites: as `why_no_growth`, because a node has no memory for values that compress worse.
     """
 
     budget_bytes: int | None = None
@@ -236,10 +237,11 @@ class MemoryBound(NamedTuple):
     queue_bytes: int | None = None
     why_no_growth: str = ""
     is_by_disk: bool = False
+    why_no_overwrites: str = ""
 
     def refusal(self) -> HoldfastError:
         """For writes that do not fit the bounded budget."""
-        return error(Reason.OUT_OF_SPACE, self.why, retry_after_ms=RETRY_AFTER_MS)
+        return error(Reason.OUT_OF_SPACE, self.why_no_overwrites or self.why, retry_after_ms=RETRY_AFTER_MS)
 
     def explained(self, refusal: OpResult) -> OpResult:
         """The refusal with its true cause: the state knows only its budget."""

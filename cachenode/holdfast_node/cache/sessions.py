@@ -28,7 +28,6 @@ from holdfast.errors import Reason
 from msgspec.structs import replace
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import (
@@ -39,6 +38,8 @@ from holdfast_node.limits import (
     REPEAT_VALUE_BYTES_MAX,
 )
 
+OWN, FROZEN, SHARED = 0, 1, 2
+"""Who else reads the records of a session: no one, images of this state, or another state."""
 IDEMPOTENT = b"\0idemkey"
 """Begins the sessions of idempotency keys. Only nodes may use them."""
 _SWEEP_MS = 250
@@ -109,7 +110,7 @@ class Session:
         self.until = 0
         # Bytes of the values in `applied`.
         self.values = 0
-        # Unless it is OWN, `applied` must be copied before the next change (bucket.py).
+        # Unless it is OWN, `applied` must be copied before the next change.
         self.shared = OWN
 
     def shared_copy(self) -> Session:

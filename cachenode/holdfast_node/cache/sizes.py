@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from holdfast_node import limits
 from holdfast_node.cache.content import Content
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.dictionary import DICTIONARY_BYTES
+from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.sessions import Sessions
+from holdfast_node.feature_levels import PAGES_LEVEL
 
 _IMAGE_HEAD_BYTES = 4096
 _STEP_DISK_BYTES = 32
+_PAGE_DISK_BYTES = 40
+_PAGE_MEMORY_BYTES = 450
+"""Its objects, and its part of the allocator's gaps."""
+_EVICTION_KEY_BYTES = 20
+"""Besides the copy of the key."""
+_OUTSIDE_MEMORY_BYTES, _OUTSIDE_DISK_BYTES = 120, 7
 
 
 class Sizes:
@@ -20,32 +28,66 @@ class Sizes:
         self._space = space
         self._sessions = sessions
 
+    def _queue_parts(self) -> list[Pages]:
+        return [part for queue in self._space.queues.values() for part in queue.parts]
+
     @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that the keys, the tombstones and the queues take."""
-        buckets, tombstones = self._space.buckets, self._space.tombstones
-        deadlines = (buckets.deadlines.count + tombstones.key_count) * limits.DEADLINE_MEMORY_BYTES
-        return _memory_bytes(buckets) + _memory_bytes(tombstones) + deadlines + self.queues_memory_bytes
+        """The memory that a node must have for the keys, the tombstones and the queues.
+
+        Until an upgrade is finalized, an earlier release must still be able to load them.
+        """
+        return self.packed_bytes if self._space.level >= PAGES_LEVEL else self.unpacked_bytes
 
     @property
     def queues_memory_bytes(self) -> int:
-        """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
-        queues = self._space.queues.values()
-        return sum(_memory_bytes(part) for queue in queues for part in queue.parts) if queues else 0
+        """The part of `memory_bytes` that the queues take."""
+        size_of = _packed_bytes if self._space.level >= PAGES_LEVEL else _unpacked_bytes
+        return sum(map(size_of, self._queue_parts()))
+
+    @property
+    def packed_bytes(self) -> int:
+        """The memory that they really take. Any replica may become the leader, and keep eviction queues."""
+        space = self._space
+        queued_bytes = 0
+        if space.policy.eviction.evicts:
+            queued_bytes = space.pages.key_count * (_EVICTION_KEY_BYTES + space.pages.mean_key_bytes())
+        others = sum(map(_packed_bytes, (space.tombstones, *self._queue_parts())))
+        return _packed_bytes(space.pages, queued_bytes) + others
+
+    @property
+    def unpacked_bytes(self) -> int:
+        """The memory that they would take in release 0.5.0."""
+        space = self._space
+        deadlines_bytes = space.pages.deadlines.count * limits.DEADLINE_MEMORY_BYTES
+        return deadlines_bytes + sum(
+            map(_unpacked_bytes, (space.pages, space.tombstones, *self._queue_parts()))
+        )
 
     @property
     def disk_bytes(self) -> int:
         """The most that a snapshot takes for everything but the history."""
         sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
         sessions += self._sessions.step_count * _STEP_DISK_BYTES
-        keys = _disk_bytes(self._space.buckets) + _disk_bytes(self._space.tombstones)
+        keys = self._disk_bytes(self._space.pages) + self._disk_bytes(self._space.tombstones)
         return _IMAGE_HEAD_BYTES + keys + sessions + self.queues_disk_bytes
 
     @property
     def queues_disk_bytes(self) -> int:
         """The part of `disk_bytes` that the queues take."""
-        queues = self._space.queues.values()
-        return sum(_disk_bytes(part) for queue in queues for part in queue.parts) if queues else 0
+        return sum(map(self._disk_bytes, self._queue_parts()))
+
+    def _disk_bytes(self, pages: Pages) -> int:
+        """Compression does not count, because overwrites must find room even if they compress worse.
+
+        A record's header and the tags of a key take at most 24 bytes. One more is for the chunks.
+        """
+        as_records = pages.byte_count - pages.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
+        if self._space.level < PAGES_LEVEL:
+            return as_records
+        as_pages = pages.stored_bytes + pages.page_count * _PAGE_DISK_BYTES
+        as_pages += pages.outside_count * _OUTSIDE_DISK_BYTES
+        return max(as_records, as_pages + DICTIONARY_BYTES * bool(pages.compressed_count))
 
     @property
     def history_disk_bytes(self) -> int:
@@ -59,10 +101,11 @@ class Sizes:
         return self._space.history.byte_count
 
 
-def _memory_bytes(buckets: Buckets) -> int:
-    return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES
+def _unpacked_bytes(pages: Pages) -> int:
+    return pages.byte_count + pages.key_count * limits.KEY_MEMORY_BYTES
 
 
-def _disk_bytes(buckets: Buckets) -> int:
-    """A record's header and the tags of a key take at most 24 bytes. One more is for the chunks."""
-    return buckets.byte_count - buckets.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
+def _packed_bytes(pages: Pages, more_bytes: int = 0) -> int:
+    """Never more than in release 0.5.0, so that whatever fitted there still fits."""
+    more_bytes += pages.page_count * _PAGE_MEMORY_BYTES + pages.outside_count * _OUTSIDE_MEMORY_BYTES
+    return min(pages.stored_bytes + more_bytes, _unpacked_bytes(pages))

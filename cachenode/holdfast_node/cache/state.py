@@ -41,9 +41,10 @@ from holdfast_node.cache.encoding.commands import Entry
 from holdfast_node.cache.encoding.operations import decode_writes
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
-from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.keyspace.history import Change, Event, Piece, RemainingEvents, event_of
+from holdfast_node.cache.keyspace.event_log import Change
+from holdfast_node.cache.keyspace.history import Event, Piece, RemainingEvents, event_of
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import SCAN, TAKE, Op
@@ -78,7 +79,7 @@ class State:
         self._space = Content(policy or Policy())
         self._sessions = Sessions()
         self._seal_state = SealState()
-        # The unreleased images. Buckets stay marked as FROZEN until the last one is released.
+        # The unreleased images. Sessions stay marked as FROZEN until the last one is released.
         self._freezes: list[Image] = []
         self.on_changes: Callable[[list[Change]], None] | None = None
         """Receives the changes of each entry while it is applied. It must not raise or change the state."""
@@ -199,9 +200,8 @@ class State:
         if entry.kind == commands.TOUCH_SAMPLES:
             eviction.touch_samples(space, entry.keys)
         elif entry.kind == commands.EXPIRE:
-            due = [] if space.policy.mirror.is_copy else space.deadlines.take(space.stamp_ms, entry.keys_max)
-            if due:
-                space.expire(due)
+            if entry.keys_max and not space.policy.mirror.is_copy and space.deadlines.has_due(space.stamp_ms):
+                space.expire(space.deadlines.take(space.stamp_ms, entry.keys_max))
         elif entry.kind == commands.EVICT:
             eviction.evict_entry(space, entry.keys_max)
         elif entry.kind == commands.RAISE_LEVEL:
@@ -243,12 +243,12 @@ class State:
     @property
     def key_count(self) -> int:
         """Keys held."""
-        return self._space.buckets.key_count
+        return self._space.pages.key_count
 
     @property
     def byte_count(self) -> int:
         """The size of the keys as counted against the budget."""
-        return self._space.buckets.byte_count
+        return self._space.pages.byte_count
 
     def used(self) -> Size:
         """The bytes and keys held."""
@@ -276,6 +276,11 @@ class State:
         return Sizes(self._space, self._sessions)
 
     @property
+    def pinned_bytes(self) -> int:
+        """The most memory that its images hold in pages that were replaced since."""
+        return sum([image.pinned_bytes for image in self._freezes])
+
+    @property
     def queues(self) -> Mapping[int, ChangeQueue]:
         """By the id of the consumer. Only for reading."""
         return self._space.queues
@@ -284,18 +289,18 @@ class State:
         """What waits for each consumer. span: of the shard. now_ms: the group's time; 0: the last stamp."""
         space = self._space
         return tuple(
-            each.figures(space.buckets, span, now_ms or space.stamp_ms) for each in space.queues.values()
+            each.figures(space.pages, span, now_ms or space.stamp_ms) for each in space.queues.values()
         )
 
     def has_missed(self, consumer: str, key: bytes, revision: int) -> bool:
         """`ChangeQueue.has_missed` of the consumer with this name."""
         queues = (queue for queue in self._space.queues.values() if queue.consumer.name == consumer)
-        return all(queue.has_missed(self._space.buckets, self._space.lost, key, revision) for queue in queues)
+        return all(queue.has_missed(self._space.pages, self._space.lost, key, revision) for queue in queues)
 
     def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
         """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
         return {
-            queue.consumer.name: queue.verdict(self._space.buckets, key, revision)
+            queue.consumer.name: queue.verdict(self._space.pages, key, revision)
             for queue in self._space.storing(key)
         }
 
@@ -350,13 +355,13 @@ class State:
         return is_near and policy.eviction.evicts
 
     @property
-    def buckets(self) -> Buckets:
+    def pages(self) -> Pages:
         """The records of the keys, even if they have expired. Only for reading."""
-        return self._space.buckets
+        return self._space.pages
 
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""
-        deadlines = self._space.buckets.deadlines
+        deadlines = self._space.pages.deadlines
         deadline_ms = deadlines.earliest() if deadlines.count and self._seal_state.sealed is None else None
         mirror = self._space.policy.mirror
         return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
@@ -370,21 +375,8 @@ class State:
         return min(step_ms, deadline_ms or step_ms)
 
     def middle_key(self) -> bytes | None:
-        """A key that divides the bytes into halves, or the keys if there is only one bucket.
-
-        With several buckets it is the bound nearest to the middle. None: there are fewer than two keys.
-        """
-        half = self.byte_count // 2
-        passed, start = 0, b""
-        for bucket in self._space.buckets.buckets_from():
-            if passed >= half and bucket.start:
-                return bucket.start
-            passed += bucket.bytes
-            start = bucket.start
-        if start:
-            return start
-        keys = next(self._space.buckets.buckets_from()).keys()
-        return keys[len(keys) // 2] if len(keys) > 1 else None
+        """A key that about halves the bytes. None: there are fewer than two keys."""
+        return self._space.pages.middle_key()
 
     def removals(self) -> tuple[int, int]:
         """How many keys this object has evicted, and how many have expired."""
@@ -422,10 +414,10 @@ class State:
         return operations.read(self._space, op, hide_expired_at, now_ms)
 
     def read_bytes(self, op: Op, hide_expired_at: int) -> int:
-        """The size of the values that a Get or GetMany asks for, without a copy of them. 0 for a page."""
+        """The size of the values that a Get or GetMany asks for. 0 for a page."""
         return sum(
             len(record) - HEADER_BYTES
-            for record in (() if op.kind == TAKE else self._space.buckets.get_all(op.keys()))
+            for record in (() if op.kind == TAKE else self._space.pages.get_all(op.keys()))
             if record is not None and not 0 < HEADER.unpack_from(record)[2] <= hide_expired_at
         )
 
@@ -440,14 +432,14 @@ class State:
             if op.kind == SCAN:
                 return True
             if op.kind != TAKE:
-                for record in space.buckets.get_all(op.keys()):
+                for record in space.pages.get_all(op.keys()):
                     if record is not None and space.stamp_ms < HEADER.unpack_from(record)[2] <= due_ms:
                         return True
         return False
 
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""
-        record = self._space.buckets.get(key)
+        record = self._space.pages.get(key)
         if record is None:
             return None
         _, revision, deadline_ms = HEADER.unpack_from(record)
@@ -459,20 +451,15 @@ class State:
 
     def size_of(self, key: bytes) -> int:
         """What a key counts for against the budget; 0: it does not exist."""
-        record = self._space.buckets.get(key)
+        record = self._space.pages.get(key)
         return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
 
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
         """`size_of` each key."""
         return [
             0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
-            for key, record in zip(keys, self._space.buckets.get_all(keys), strict=True)
+            for key, record in zip(keys, self._space.pages.get_all(keys), strict=True)
         ]
-
-    def records_at(self, key: bytes) -> tuple[Mapping[bytes, bytes], bytes | None]:
-        """The records of the bucket in which a key lies, and the start of the next one if there is any."""
-        buckets = self._space.buckets.buckets_from(key)
-        return next(buckets).records, next((bucket.start for bucket in buckets), None)
 
     def scan(
         self,
@@ -495,7 +482,7 @@ class State:
         """The oldest revision at which a watch can resume."""
         return self._space.history.oldest_revision
 
-    def events_after(self, revision: int) -> list[Event]:
+    def events_after(self, revision: int) -> Iterator[Event]:
         """The events of later revisions. Raises CompactedError if some are no longer kept."""
         return self._space.history.after(revision)
 
@@ -537,7 +524,7 @@ class State:
     def cut(self, start: bytes, end: bytes, source: int) -> State:
         """The initial state of the target for [start, end). This is the sealed state of group `source`.
 
-        Takes time for the number of buckets, sessions and events. This state can still be read and frozen.
+        Takes time for the number of pages, sessions and events. This state can still be read and frozen.
         """
         assert self.sealed is not None, "targets start from a sealed state"
         part = State()
@@ -551,7 +538,7 @@ class State:
     ) -> State:
         """The initial state of a merge's target, from the sealed states of these groups, in key order.
 
-        Takes time for the number of buckets, sessions and events, and for the keys and records whose times
+        Takes time for the number of pages, sessions and events, and for the session records whose times
         move. Raises ValueError if the keys are in another order.
         """
         assert all(state.sealed is not None for state in states), "targets start from sealed states"
@@ -575,7 +562,7 @@ class State:
 
         What it shares with other states remains there.
         """
-        left = self._space.buckets.free(count)
+        left = self._space.pages.free(count)
         for queue in self._space.queues.values():
             for part in queue.parts:
                 left = part.free(left)
@@ -587,7 +574,7 @@ class State:
     def freeze(self) -> Image:
         """An image of the present state, to be released.
 
-        Takes time for the number of buckets and sessions.
+        Takes time for the number of pages and sessions.
         """
         return Image(self._space, self._sessions, self._seal_state, self._freezes)
 

@@ -135,7 +135,7 @@ class FrameUpdater:
         if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
             return None
         now_ms = context.stamp_ms(shard)
-        stored = found(shard.state.buckets.get(op.key), now_ms)
+        stored = found(shard.state.pages.get(op.key), now_ms)
         if stored.value is None or len(stored.value) > LARGE_BYTES:
             return None
         if not node.computed:

@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Victims
-from holdfast_node.cache.keyspace.bucket import HEADER, RECORD_OVERHEAD, counted_bytes
-from holdfast_node.cache.keyspace.history import Change
+from holdfast_node.cache.keyspace.event_log import Change
+from holdfast_node.cache.keyspace.record import HEADER, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.op import COMPARE_AND_SET, GET, INCREMENT, NO_REVISION, PUT, TOUCH, Op
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
@@ -116,14 +116,12 @@ class Evictor:
             if (len(policy) + len(self._leaving)) * 65 >= state.key_count * 64:
                 return False
             self._next_adopted = b""
-        wanted, revision, key_count = _ADOPTED_KEYS, state.revision, state.key_count
-        while wanted > 0 and self._next_adopted is not None:
-            records, self._next_adopted = state.records_at(self._next_adopted)
-            wanted -= len(records) + 1
-            for key, record in records.items():
-                if key not in self._leaving:
-                    age = (revision - HEADER.unpack_from(record)[1]) / key_count
-                    policy.adopt(key, counted_bytes(key, record), age)
+        keys, records = state.pages.first_items(self._next_adopted, b"", _ADOPTED_KEYS + 1)
+        self._next_adopted = keys.pop() if len(keys) > _ADOPTED_KEYS else None
+        for key, record in zip(keys, records, strict=False):
+            if key not in self._leaving:
+                age = (state.revision - HEADER.unpack_from(record)[1]) / state.key_count
+                policy.adopt(key, counted_bytes(key, record), age)
         return self._next_adopted is not None
 
     def follow(self, changes: list[Change]) -> None:

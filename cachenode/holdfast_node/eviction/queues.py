@@ -1,7 +1,6 @@
 """What a policy remembers about keys: their order, a number for each, and which keys it has evicted.
 
-A dict would cost 40 to 100 bytes a key. `Queues` needs about 23: a reference to the key object that the shard
-holds anyway, and a cell in a hash table of byte strings.
+A key costs its own bytes in a chunk of its queue, and a cell of about 12 bytes in a hash table.
 
 A read only changes the number in the key's cell. The policy moves the key when it comes first in its queue.
 
@@ -25,7 +24,7 @@ from zlib import crc32
 
 _QUEUES = 3
 _SERIALS_IN_LABELS = 256 // _QUEUES
-_CHUNK_KEYS_MAX = 256
+_CHUNK_KEYS_MAX, _CHUNK_BYTES_MAX = 256, 4096
 _REMOVALS_A_TIDYING = 16
 # Larger groups of cells take longer to search, smaller ones more memory.
 _GROUP_CELLS_MAX = 64
@@ -36,8 +35,16 @@ _LABEL_AT, _SIZE_AT, _NUMBER_AT = 4, 5, 6
 _SIZES = tuple(round(2 ** (index / 8)) for index in range(256))
 _packed = _HASH.pack
 
-# Rank, serial number, label, keys. The label modulo _QUEUES is the queue.
-_Chunk = tuple[int, int, int, list[bytes]]
+# Rank, serial number, label, keys behind their sizes. The label modulo _QUEUES is the queue.
+_Chunk = tuple[int, int, int, bytearray]
+
+
+def _sized(key: bytes) -> bytes:
+    return len(key).to_bytes(2) + key
+
+
+def _first(keys: bytearray) -> bytes:
+    return bytes(keys[2 : 2 + (keys[0] << 8 | keys[1])])
 
 
 class Queues:
@@ -108,16 +115,16 @@ class Queues:
         if not group.find(name) % self._width:
             return
         chunk = self._last[queue].get(rank)
-        if chunk is None or len(chunk[3]) >= _CHUNK_KEYS_MAX:
+        if chunk is None or len(chunk[3]) >= _CHUNK_BYTES_MAX:
             serial = next(self._serials)
             chunk = self._last[queue][rank] = (
                 rank,
                 serial,
                 serial % _SERIALS_IN_LABELS * _QUEUES + queue,
-                [],
+                bytearray(),
             )
             heappush(self._heaps[queue], chunk)
-        chunk[3].append(key)
+        chunk[3].extend(_sized(key))
         index = bisect_left(_SIZES, size)
         self.count += 1
         self.sizes[queue] += _SIZES[index]
@@ -135,7 +142,7 @@ class Queues:
             return None
         rank, _, label, keys = chunk = heap[0]
         while keys:
-            group, at = self._find(keys[0])
+            group, at = self._find(key := _first(keys))
             if at >= 0 and group[at + _LABEL_AT] == label:
                 _, _, index, number = self._cell.unpack_from(group, at)
                 if only_changed and number <= rank:
@@ -143,8 +150,9 @@ class Queues:
                 del group[at : at + self._width]
                 self.count -= 1
                 self.sizes[queue] -= _SIZES[index]
-                return keys.pop(0), _SIZES[index], rank, number
-            del keys[0]
+                del keys[: 2 + len(key)]
+                return key, _SIZES[index], rank, number
+            del keys[: 2 + len(key)]
             self._left_over -= 1
         heappop(heap)
         if self._last[queue].get(rank) is chunk:
@@ -204,11 +212,15 @@ class Queues:
                 for rank in [rank for rank, chunk in last.items() if not chunk[3]]:
                     del last[rank]
                 self._untidy += heap
-        _, _, label, keys = self._untidy.pop()
+        _, _, label, packed = self._untidy.pop()
+        keys = []
+        while packed:
+            keys.append(_first(packed))
+            del packed[: 2 + len(keys[-1])]
         cells = {key: self._find(key) for key in keys}
         kept = [key for key, (group, at) in cells.items() if at >= 0 and group[at + _LABEL_AT] == label]
         self._left_over -= len(keys) - len(kept)
-        keys[:] = kept
+        packed.extend(b"".join(map(_sized, kept)))
         return len(cells)
 
 

@@ -217,7 +217,7 @@ def _is_of(job: Job, saved: pb.Namespace) -> bool:
 
 def check_range(shard: Shard, keys: KeyRange) -> None:
     """Raises CONDITION_FAILED if a range covers a job. Its queue would stay, and a rollout lose its undo."""
-    for entry in entries_of(shard.state._space.buckets):
+    for entry in entries_of(shard.state._space.pages):
         if any((part + entry.job.path).encode() in keys for part in (DEFINITIONS, STATES)):
             raise in_the_way(f"the range has the job {entry.job.path}", [entry])
 

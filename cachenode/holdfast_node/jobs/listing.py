@@ -20,8 +20,8 @@ from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.access.rights import Grants
-from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 
 LAG_S_MAX: Final = 60.0
 PAGE_KEYS: Final = 500
@@ -72,12 +72,12 @@ async def _scan(store: Store, prefix: str) -> list[Any]:
         scan["from"] = page.next
 
 
-def entries_of(keys: Buckets) -> Iterator[Entry]:
+def entries_of(keys: Pages) -> Iterator[Entry]:
     """The jobs in a replica of their namespace, without revisions."""
     return entries_in(Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
 
 
-def job_samples(keys: Buckets) -> Iterator[tuple[str, tuple[str, ...], int]]:
+def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], int]]:
     """Metrics from the keys of the namespace of jobs. A node reports them, as no worker may be left."""
     running = 0
     for entry in entries_of(keys):

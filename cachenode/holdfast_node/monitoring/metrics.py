@@ -124,6 +124,12 @@ METRICS: tuple[Described, ...] = (
         "holdfast_namespace_bytes", "gauge", ("namespace",), "Bytes of the shards that this node leads."
     ),
     Described(
+        "holdfast_namespace_memory_bytes",
+        "gauge",
+        ("namespace",),
+        "Memory of the keys and queues of the shards that this node leads, after compression.",
+    ),
+    Described(
         "holdfast_namespace_budget_bytes",
         "gauge",
         ("namespace",),
@@ -448,6 +454,7 @@ _LABELLED = (
     "token_expiry_timestamp_seconds",
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
+    "namespace_memory_bytes",
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards", "jobs_running"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),

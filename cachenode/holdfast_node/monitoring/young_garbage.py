@@ -9,7 +9,7 @@ together. It is collected when that sum reaches MIDDLE_AFTER_S. On a quiet node,
 become garbage before they move to the oldest generation.
 
 A full collection cannot be divided, so it must be rare. Python would start one after a number of middle
-collections, which are frequent here. So __main__.py turns that off, and this module counts the objects.
+collections, which are frequent here. So __main__.py turns that off, and this module goes by the time.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from typing import Final
 
 COLLECT_EVERY_S: Final = 0.25
 MIDDLE_AFTER_S: Final = 0.0005
-FULL_AFTER_OBJECTS: Final = 24_000_000
-"""Allocations less deallocations. A full collection takes about 80 ms for a million keys."""
+FULL_EVERY_S_MIN: Final = 60.0
+FULL_REST: Final = 3000
+"""After a full collection, the next waits at least this many times as long as it took."""
 _YOUNG, _MIDDLE, _OLD = range(3)
 
 
@@ -33,8 +34,7 @@ class YoungGarbage:
         """cpu_seconds: returns the CPU time of the calling thread."""
         self._cpu_seconds = cpu_seconds
         self._young_s = 0.0  # of the young collections since the last middle one
-        self._allocated = 0  # less the deallocations, since the last full collection
-        self._collections = _collections()
+        self._until_full_s = FULL_EVERY_S_MIN
 
     async def run(self) -> None:
         """Collects until it is cancelled."""
@@ -46,26 +46,17 @@ class YoungGarbage:
         """Does nothing while the collector is disabled, as it is during the start."""
         if not gc.isenabled():
             return
-        self._allocated += self._allocated_since_last()
-        if self._allocated >= FULL_AFTER_OBJECTS:
-            gc.collect(_OLD)
-            self._allocated = 0
+        self._until_full_s -= COLLECT_EVERY_S
+        if self._until_full_s <= 0:
+            self._until_full_s = max(FULL_EVERY_S_MIN, FULL_REST * self._timed(_OLD))
             self._young_s = 0.0
         elif self._young_s >= MIDDLE_AFTER_S:
             gc.collect(_MIDDLE)
             self._young_s = 0.0
         else:
-            began = self._cpu_seconds()
-            gc.collect(_YOUNG)
-            self._young_s += self._cpu_seconds() - began
-        self._collections = _collections()
+            self._young_s += self._timed(_YOUNG)
 
-    def _allocated_since_last(self) -> int:
-        """Each collection that Python has started meanwhile has reset its count at the threshold."""
-        allocated, _, _ = gc.get_count()
-        threshold, _, _ = gc.get_threshold()
-        return allocated + threshold * (_collections() - self._collections)
-
-
-def _collections() -> int:
-    return sum(generation["collections"] for generation in gc.get_stats())
+    def _timed(self, generation: int) -> float:
+        began = self._cpu_seconds()
+        gc.collect(generation)
+        return self._cpu_seconds() - began

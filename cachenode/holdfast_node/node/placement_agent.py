@@ -264,6 +264,7 @@ class PlacementAgent:
 
     def _load_of(self, shard: Shard) -> dict[str, Any]:
         load = self._figures.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
+        load["memory_bytes"] = shard.state.sizes.memory_bytes  # compression changes it without an entry
         return load | {"queues": shard.queue_figures()} if shard.state.queues else load
 
     def _copies(self) -> Iterable[CopyReport]:

@@ -112,6 +112,7 @@ class Namespace(NamedTuple):
         limits: over all its shards and nodes. Need feature level 4.
         eviction_policy: a name of eviction/policies.py, which needs feature level 4; '': CLOCK.
         leases: whether leaders may serve linearizable reads by a lease. Needs feature level 5.
+        uncompressed: nodes train no dictionary on its values. Needs feature level 7.
     """
 
     name: str
@@ -128,6 +129,7 @@ class Namespace(NamedTuple):
     mirror: Mirror = NO_MIRROR
     home: int = 0
     leases: bool = False
+    uncompressed: bool = False
 
     @property
     def eviction_name(self) -> str:

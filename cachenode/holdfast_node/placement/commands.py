@@ -121,6 +121,7 @@ class SetNamespace(NamedTuple):
     if_mirror: Mirror | None = None
     home: int | None = None
     leases: bool | None = None
+    uncompressed: bool | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -221,6 +222,7 @@ def level_needed(command: Command) -> int:
         space = command.namespace
         return max(
             feature_levels.LEASES_LEVEL if space.leases else 0,
+            feature_levels.PAGES_LEVEL if space.uncompressed else 0,
             feature_levels.LIMITS_LEVEL if any(space.limits) else 0,
             feature_levels.MIRRORS_LEVEL if space.home or space.mirror.role else 0,
             feature_levels.EVICTION_LEVEL if space.eviction_policy else 0,
@@ -235,6 +237,7 @@ def level_needed(command: Command) -> int:
         feature_levels.LIMITS_LEVEL if command.limits else 0,
         feature_levels.EVICTION_LEVEL if command.eviction_policy is not None else 0,
         feature_levels.LEASES_LEVEL if command.leases is not None else 0,
+        feature_levels.PAGES_LEVEL if command.uncompressed is not None else 0,
     )
 
 

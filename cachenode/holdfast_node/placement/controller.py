@@ -448,6 +448,7 @@ class PlacementController:
                         (r.middle and units.align(r.middle, keys)) or b"",
                         (r.middle_by_load and units.align(r.middle_by_load, keys)) or b"",
                         (r.hot_key and units.key_at(r.hot_key)) or None, r.has_quorum, r.queues,
+                        r.memory_bytes,
                     )  # fmt: skip
         for group, row in state.shards.items():
             for node in row.replicas:

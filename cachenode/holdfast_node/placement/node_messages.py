@@ -14,6 +14,7 @@ Source: proto/holdfast_node/v1/node_messages.proto.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from functools import lru_cache
 from types import MappingProxyType
@@ -58,6 +59,7 @@ class ReplicaReport(NamedTuple):
     level: int = 0
     queues: tuple[QueueFigures, ...] = ()
     confirmed_epoch: int = 0
+    memory_bytes: int = 0
 
 
 class SliceReport(NamedTuple):
@@ -111,6 +113,16 @@ class DiskReport(NamedTuple):
         )
 
 
+class ReplicaMemory(NamedTuple):
+    """How well one replica has packed its keys; see node_messages.proto."""
+
+    group: int
+    applied: int
+    counted_bytes: int
+    memory_bytes: int
+    is_compressed: bool
+
+
 class MemoryReport(NamedTuple):
     """The memory of a node, and what it allows its shards; see node_messages.proto. Limit 0: unknown."""
 
@@ -125,6 +137,13 @@ class MemoryReport(NamedTuple):
     paused_groups: tuple[int, ...] = ()
     disk: DiskReport | None = None
     cache_bounds: Mapping[str, int] = MappingProxyType({})
+    replicas: tuple[ReplicaMemory, ...] = ()
+    unpacked_kept_bytes: int = 0
+
+    def replica(self, group: int) -> ReplicaMemory | None:
+        """Returns what it reports of this group. `replicas` is sorted."""
+        at = bisect_left(self.replicas, (group,))
+        return self.replicas[at] if at < len(self.replicas) and self.replicas[at].group == group else None
 
     def cache_bound(self, namespace: str) -> int:
         """The memory that the keys of each evicting shard of this namespace may take."""
@@ -394,7 +413,7 @@ def encode(message: NodeMessage) -> bytes:
     """The bytes of a message."""
     body: Any
     if isinstance(message, Report):
-        memory = write(pb.MemoryReport, message.memory) if message.memory.limit_bytes else None
+        memory = write(pb.MemoryReport, message.memory, replicas=None) if message.memory.limit_bytes else None
         body = write(pb.Report, message, replicas=None, memory=memory)
         body.MergeFromString(_write_replicas(message.replicas))
     elif isinstance(message, ClusterMetadata):

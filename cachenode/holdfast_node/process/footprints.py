@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from holdfast_node.feature_levels import PAGES_LEVEL
+from holdfast_node.placement.node_messages import ReplicaMemory
 from holdfast_node.quotas.memory import Footprint
 from holdfast_node.shard.shard import Shard
 
@@ -15,12 +17,16 @@ class ShardFootprints(NamedTuple):
     Attributes:
         members: the nodes that hold it.
         memory, disk: its keys, and then its queues if they count apart. Queues are never evicted.
+        replica: None below feature level 7, where all replicas count the same.
+        unpacked_kept_bytes: the memory that its keys would take in release 0.5.0, if they are never evicted.
     """
 
     members: Sequence[int]
     memory: list[Footprint]
     disk: list[Footprint]
     history_bytes: int
+    replica: ReplicaMemory | None = None
+    unpacked_kept_bytes: int = 0
 
     @property
     def keys_memory_bytes(self) -> int:
@@ -44,4 +50,12 @@ def footprints_of(shard: Shard) -> ShardFootprints:
         memory.append(Footprint(queues_memory_bytes, False))
     if queues_disk_bytes:
         disk.append(Footprint(queues_disk_bytes, False))
-    return ShardFootprints(shard.group.members, memory, disk, sizes.history_bytes)
+    replica = None
+    if state.level >= PAGES_LEVEL:
+        position, is_compressed = (
+            (shard.entry.group, shard.group.applied_index),
+            state.pages.compressed_count > 0,
+        )
+        replica = ReplicaMemory(*position, state.byte_count, memory[0].size_bytes, is_compressed)
+    unpacked_bytes = queues_memory_bytes if evicts else sizes.unpacked_bytes
+    return ShardFootprints(shard.group.members, memory, disk, sizes.history_bytes, replica, unpacked_bytes)

@@ -28,15 +28,16 @@ from typing import Final
 from holdfast_raft.consensus.log import LogLimits
 
 from holdfast_node import limits
-from holdfast_node.cache.policy import UNBOUNDED, MemoryBound
+from holdfast_node.cache.policy import UNBOUNDED
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring import heap_trim, memory
 from holdfast_node.node.hints import MEMORY_LIMITS, HintsByNode
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.node_messages import DiskReport, MemoryReport
+from holdfast_node.placement.node_messages import DiskReport, MemoryReport, ReplicaMemory
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.footprints import ShardFootprints, footprints_of
+from holdfast_node.process.shard_bounds import Reports, bound_of, has_ample_room
 from holdfast_node.quotas import memory as division
 from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, Footprint
 from holdfast_node.run_in_slices import collect_in_slices
@@ -57,18 +58,12 @@ COLLECT_REST: Final = 100
 """After a garbage collection the next one waits this many times as long as it took."""
 COLLECT_REST_S_MAX: Final = 60.0
 """A collection may have been slow only because the process was frozen."""
-SMALL_SHARDS_SHARE: Final = 1 / 64
-"""Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
-TOLERANCE: Final = 0.03
-"""A bound is not changed by less than this, because each change takes an entry."""
 STORED_TOLERANCE: Final = 0.1
-"""The same for the stored limit of another node, which varies with the free memory of its host."""
+"""The limit of another node varies with the free memory of its host. A smaller change is not stored."""
 FULL_DISK_HISTORY_BYTES: Final = limits.MIB
 """A history keeps deleted values, so a longer one would keep their space."""
-_LOG_LIMITS: Final = LogLimits(entry_bytes=160)
+_LOG_LIMITS: Final = LogLimits(entry_bytes=160, early_snapshot_bytes=limits.MIB)
 """With plenty of memory. Entries count with their objects, here and where logs are shortened."""
-
-_Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
 class MemoryKeeper:
@@ -113,6 +108,8 @@ class MemoryKeeper:
         self._collect_at = 0.0
         self._applied = 0  # entries of all groups, at the last check
         self._shard_count = 1
+        self._operations = 0  # received or applied by all shards, at the last check
+        self._is_quiet = False  # none has arrived since the check before
         core.receive_memory = self._receive
         core.local_replicas.bound_memory = self._give_bound
         self._driver.fits_twice = self._fits_twice
@@ -166,6 +163,8 @@ class MemoryKeeper:
         for shard in shards:
             measured.append(footprints_of(shard))
             yield
+        operations = sum([shard.operations + shard.state.revision for shard in shards])
+        self._is_quiet, self._operations = operations == self._operations, operations
         peers = {node for shard in measured for node in shard.members} - {core.node}
         self._silent = set(filter(self._is_silent, peers))
         disk = self._disk.check(measured, self._silent, elapsed_s)
@@ -177,13 +176,13 @@ class MemoryKeeper:
         self._checked_at = now
         self._shard_count = max(1, len(shards))
         yield
-        if _has_ample_room(self._all_reports(), measured):
+        if has_ample_room(self._all_reports(), measured):
             shards = [shard for shard in shards if shard.memory_bound != UNBOUNDED]
         for shard in shards:
             self._give_bound(shard)
             yield
 
-    def _all_reports(self) -> _Reports:
+    def _all_reports(self) -> Reports:
         return [*self._reports.items(), *self._disk.reports.items()]
 
     def _divide_memory(
@@ -191,23 +190,37 @@ class MemoryKeeper:
     ) -> None:
         """Renews the reports of all nodes of these shards, and publishes this node's."""
         me = self._core.node
-        by_node: dict[int, list[Footprint]] = defaultdict(list)
+        by_node: dict[int, list[ShardFootprints]] = defaultdict(list)
         for shard in shards:
             for node in shard.members:
-                by_node[node] += shard.memory
+                by_node[node].append(shard)
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
         if use:
-            reports[me] = self._of_this_node(use, shards, by_node[me])._replace(disk=disk)
+            reports[me] = self._of_this_node(use, shards, _memory_of(by_node[me]))._replace(disk=disk)
             self._publish(reports[me], [node for node in by_node if node != me])
             self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
-        self._reports = reports
+        self._reports = {node: self._with_unreported(report) for node, report in reports.items()}
+
+    def _with_unreported(self, report: MemoryReport) -> MemoryReport:
+        """Adds the entries that a node had not applied at its report, as if they would not compress."""
+        if not report.replicas:
+            return report
+        shards, kept_bytes = self._core.local_replicas.shards, report.kept_bytes
+        for replica in report.replicas:
+            if (shard := shards.get(replica.group)) and not shard.state.policy.eviction.evicts:
+                logged_bytes = self._driver.groups[replica.group].journal.bytes_after(replica.applied)
+                most_bytes = max(0, shard.state.sizes.unpacked_bytes - replica.memory_bytes)
+                kept_bytes += min(logged_bytes, most_bytes)
+        # A node that lags is not called full before the reserve for overwrites would be used up too.
+        is_full = report.is_full or kept_bytes >= division.OVERWRITES_SHARE * report.keys_bytes_max
+        return report._replace(is_full=is_full, kept_bytes=kept_bytes)
 
     def _give_bound(self, shard: Shard) -> None:
         members, disks = shard.group.members, self._disk.reports
-        reports: _Reports = [(node, self._reports[node]) for node in members if node in self._reports]
+        reports: Reports = [(node, self._reports[node]) for node in members if node in self._reports]
         # A disk without any room has not had the keys, and is no reason to evict them elsewhere.
         reports += [(node, disks[node]) for node in members if node in disks and disks[node].keys_bytes_max]
-        bound = _bound(shard, reports, self._shard_count) if reports else UNBOUNDED
+        bound = bound_of(shard, reports, self._shard_count) if reports else UNBOUNDED
         if why := self._disk.why_no_growth(members, self._silent):
             history_bytes = min(bound.history_bytes or FULL_DISK_HISTORY_BYTES, FULL_DISK_HISTORY_BYTES)
             bound = bound._replace(why_no_growth=why, history_bytes=history_bytes)
@@ -247,12 +260,15 @@ class MemoryKeeper:
             cache_bounds=division.near_bounds(ceiling, replicas),
             history_bytes_max=division.fair_bound(buffer_bytes, [shard.history_bytes for shard in shards]),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
+            replicas=_replicas_of(shards) if 2 * keys_bytes > ceiling else (),
+            unpacked_kept_bytes=sum(shard.unpacked_kept_bytes for shard in shards),
         )
 
     def _shorten_logs(self, budget_bytes: int, *, hurries: bool) -> tuple[int, ...]:
         """Asks for snapshots if the logs are too long. Returns the groups whose writes must wait for them.
 
-        hurries: snapshots take no rest, because they and the sources of splits keep old values.
+        hurries: snapshots take no rest, because they and the sources of splits keep old pages. Those of a
+            snapshot then count as part of its log.
 
         The entries that copies on other nodes still need have a budget of their own: no snapshot frees them,
         and a copy that loses them starts over.
@@ -267,6 +283,9 @@ class MemoryKeeper:
         copied_bytes = min(_LOG_LIMITS.copied_bytes, for_copies // max(1, len(copied)))
         for number in copied:
             logs[number] = max(0, logs[number] - copied_bytes)
+        for number, shard in self._core.local_replicas.shards.items() if hurries else ():
+            if groups[number].snapshots.is_taking:  # a backup minds its own image
+                logs[number] += shard.state.pinned_bytes
         if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
             serving = [
                 n for n, shard in self._core.local_replicas.shards.items() if shard.state.sealed is None
@@ -278,7 +297,7 @@ class MemoryKeeper:
             snapshot_after_bytes=min(_LOG_LIMITS.snapshot_after_bytes, budget_bytes),
             trailing_bytes=min(_LOG_LIMITS.trailing_bytes, budget_bytes // 2 // max(1, len(groups))),
             copied_bytes=copied_bytes,
-            snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
+            snapshot_rest=0 if long or hurries or self._is_quiet else _LOG_LIMITS.snapshot_rest,
         )
         if driver.disk_is_full() or driver.disk.refusal:  # it takes no entries; the other replicas continue
             return ()
@@ -318,12 +337,17 @@ class MemoryKeeper:
             except OSError as problem:
                 log.warning("node.memory_limits_not_kept: %s", problem)
 
-    def _of_peer(self, node: int, shared: Sequence[Footprint]) -> MemoryReport:
+    def _of_peer(self, node: int, shards: Sequence[ShardFootprints]) -> MemoryReport:
         """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
-        _, report = self._heard[node]
+        (_, report), shared = self._heard[node], _memory_of(shards)
         if node in self._silent:
             limit, most = report.limit_bytes, division.capacity(report.limit_bytes)
             report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
+            report = report._replace(
+                kept_bytes=division.kept_bytes(shared),
+                replicas=_replicas_of(shards) if 2 * division.kept_bytes(shared) > most else (),
+                unpacked_kept_bytes=sum(shard.unpacked_kept_bytes for shard in shards),
+            )
         ceiling = report.keys_bytes_max
         bounds = division.cache_bounds(ceiling, shared)
         return report._replace(
@@ -332,79 +356,9 @@ class MemoryKeeper:
         )
 
 
-def _has_ample_room(reports: _Reports, shards: Sequence[ShardFootprints]) -> bool:
-    """Whether no node is short of anything, and each has room for more than twice the largest shard.
-
-    `_bound` then gives no shard a new bound. That is the usual case, and this check is much cheaper.
-    """
-    memory_bytes = max((shard.keys_memory_bytes for shard in shards), default=0)
-    disk_bytes = max((shard.keys_disk_bytes for shard in shards), default=0)
-    history_bytes = max((shard.history_bytes for shard in shards), default=0)
-
-    def is_ample(report: MemoryReport | DiskReport) -> bool:
-        if report.is_full or report.history_bytes_max // 2 <= history_bytes:
-            return False
-        if isinstance(report, DiskReport):
-            return not report.is_out and report.cache_bytes_max // 2 > disk_bytes
-        least_bound = min([report.cache_bytes_max, *report.cache_bounds.values()])
-        return not report.paused_groups and least_bound // 2 > memory_bytes
-
-    return all(is_ample(report) for _, report in reports)
+def _memory_of(shards: Sequence[ShardFootprints]) -> list[Footprint]:
+    return [footprint for shard in shards for footprint in shard.memory]
 
 
-def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
-    """The bound that suits the memory and the disk of all nodes of the shard."""
-    state, before, group = shard.state, shard.memory_bound, shard.entry.group
-    full = next(iter([each for each in reports if each[1].is_full]), None)
-    budget, why, is_by_disk = None, "", False
-    if state.policy.eviction.evicts:
-        budgets = _cache_budgets(shard, reports)
-        node, report = reports[budgets.index(least := min(budgets))]
-        budget = _steady(max(1, least), state.byte_count, before.budget_bytes)
-        why = "" if budget is None else report.shortage(node)
-        is_by_disk = budget is not None and isinstance(report, DiskReport)
-    elif full is not None:
-        node, report = full
-        small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-        # The leader keeps its bound, so that the room which deletes make can be used immediately.
-        budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
-        why = report.shortage(node)
-    history = min([report.history_bytes_max for _, report in reports])
-    return MemoryBound(
-        budget,
-        _steady(history, state.sizes.history_bytes, before.history_bytes),
-        any(group in report.paused_groups for _, report in reports if isinstance(report, MemoryReport)),
-        why,
-        _queue_bound(shard, full[1] if full else None, shard_count),
-        is_by_disk=is_by_disk,
-    )
-
-
-def _cache_budgets(shard: Shard, reports: _Reports) -> list[int]:
-    """The budget at which an evicting shard takes all the memory, or disk space, that each report allows."""
-    counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
-    footprints = footprints_of(shard)
-    in_memory = footprints.keys_memory_bytes + 1
-    on_disk = footprints.keys_disk_bytes
-    return [
-        report.cache_bound(namespace) * counted // in_memory
-        if isinstance(report, MemoryReport)
-        else report.cache_bytes_max * counted // on_disk
-        for _, report in reports
-    ]
-
-
-def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:
-    """On a full node, queues stop growing like the keys that are never evicted."""
-    if full is None or not shard.state.queues:
-        return None
-    small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-    largest = max(queue.byte_count for queue in shard.state.queues.values())
-    return (shard.memory_bound.queue_bytes if shard.is_leader else None) or max(largest, small, 1)
-
-
-def _steady(bound: int, size: int, before: int | None) -> int | None:
-    """A bound that changes rarely. None: the size is far below it."""
-    if before is not None and abs(bound - before) <= TOLERANCE * before:
-        return before
-    return bound if 2 * size >= bound else None
+def _replicas_of(shards: Sequence[ShardFootprints]) -> tuple[ReplicaMemory, ...]:
+    return tuple(sorted(shard.replica for shard in shards if shard.replica))

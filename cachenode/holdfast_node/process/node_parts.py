@@ -61,6 +61,7 @@ from holdfast_node.placement import node_messages
 from holdfast_node.process.background import keep_running
 from holdfast_node.process.buffer_shares import fit_buffers
 from holdfast_node.process.caller_review import CallerReview
+from holdfast_node.process.compression import Compression
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.identity import IdentityRules, own_hello
 from holdfast_node.process.machine import Machine
@@ -70,6 +71,7 @@ from holdfast_node.process.metadata_store import MetadataStore
 from holdfast_node.process.namespace_updates import NamespaceUpdates
 from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.process.probe_pages import probe_pages
+from holdfast_node.process.start_progress import StartProgress
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.service import ChangesService
 from holdfast_node.recovery.service import RecoveryService
@@ -367,12 +369,15 @@ class NodeParts:
         self._transport.set_peers({node: at for node, at in addresses.items() if node not in recovery.lost})
         self._transport.former_peers = set(recovery.lost_addresses)
 
-    async def open_replicas(self) -> None:
+    async def open_replicas(self, progress: StartProgress) -> None:
         """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
         directory = self._directory
         wal = self._wal
         if directory.has_replicas:
-            for _ in self._core.opening():
+            latest = filter(None, map(self._driver.store.latest, self._driver.known_groups()))
+            chunk_count = sum(info.chunk_count for info in latest)
+            for done, _ in enumerate(self._core.opening()):
+                progress.note(done, chunk_count)
                 await asyncio.sleep(0)  # keep answering probes
             self._survivor.resume()
             return
@@ -434,6 +439,7 @@ class NodeParts:
         background = [self._health.run(), self._address_updates.run(), self._reachability.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         background += [self._make_keeper().run(), self._namespaces.mark_counters()]
+        background.append(Compression(self._core).run())
         background += self._machine.chores(self.config.data_dir)
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:

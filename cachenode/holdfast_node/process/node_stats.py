@@ -448,7 +448,7 @@ class NodeStats:
                 for each in shard.queue_figures():
                     queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
         for state in led.get(JOBS_NAMESPACE, ()):
-            yield from job_samples(state._space.buckets)
+            yield from job_samples(state._space.pages)
         for name, space in sorted(self._core.namespaces.items()):
             yield "namespace_shards", (name,), shard_counts[name]
             yield "namespace_led_shards", (name,), len(led[name])
@@ -461,6 +461,7 @@ class NodeStats:
                 continue
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_memory_bytes", (name,), sum(state.sizes.memory_bytes for state in led[name])
             yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
             for consumer in space.consumers:
                 yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))

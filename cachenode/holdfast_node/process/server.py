@@ -64,6 +64,7 @@ from holdfast_node.process.background import keep_running
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.process.readiness import Stage
+from holdfast_node.process.start_progress import StartProgress
 from holdfast_node.status.events.diary import Diary
 
 log = logging.getLogger(__name__)
@@ -210,7 +211,8 @@ async def _started(
     stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
     tls = NodeCertificates(config) if config.tls is not None else None
     check_free(config.address)
-    http = HttpServer(health.starting_pages(), tls)
+    progress = StartProgress(system.monotonic)
+    http = HttpServer(health.starting_pages(lambda: progress.text), tls)
     stack.push_async_callback(http.close)
     await http.start(*split_address("http_address", config.http_address))
     disk = disk or FileDisk(config.data_dir)
@@ -227,7 +229,7 @@ async def _started(
     server = NodeParts(
         config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
     )
-    await server.open_replicas()
+    await server.open_replicas(progress)
     await server.meet_peers()
     return server
 

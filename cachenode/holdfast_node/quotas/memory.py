@@ -1,6 +1,6 @@
 """Divides the memory of a node between keys, histories and logs, then between namespaces, then replicas.
 
-The memory of keys is estimated from their number and size. Unlike the memory of the process, the estimate
+The memory of keys is estimated from the size of their pages. Unlike the memory of the process, the estimate
 falls as soon as keys are deleted. What the process really uses only corrects the result (`Ceiling`).
 
 Pure. process/memory_keeper.py measures and acts. The rules in users' words: docs/operations/memory.md.
@@ -27,6 +27,8 @@ BUFFER_SHARE: Final = 1 / 16
 """Of the limit: for all histories, and again for all logs."""
 COPIES_BYTES_MAX: Final = 512 * MIB
 """Two shards of the size at which they are split."""
+OVERWRITES_SHARE: Final = 15 / 16
+"""Of the memory for keys. On a full node, values that compress worse than before may fill it this far."""
 
 
 class Footprint(NamedTuple):
@@ -117,12 +119,12 @@ def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, 
 def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
     """What the evicting replicas get together: what the others leave.
 
-    Of that, some stays free: CLOCK rewrites every record that it passes, while a snapshot or the source of a
-    split keeps the old one. The memory outside the ceiling has room for a quarter of it in such copies.
+    Of that, room for the largest replica stays free: CLOCK replaces every page that it passes, while a
+    snapshot keeps the old one. The memory outside the ceiling has room for a quarter of it in such copies.
     """
     left = max(ceiling_bytes - kept_bytes(replicas), int(ceiling_bytes * (1 - KEPT_SHARE)))
-    copies = min(COPIES_BYTES_MAX, max(0, left - ceiling_bytes // 4) // 2)
-    return left - copies
+    largest = max((replica.size_bytes for replica in replicas if replica.evicts), default=0)
+    return left - min(COPIES_BYTES_MAX, largest, max(0, left - ceiling_bytes // 4) // 2)
 
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:

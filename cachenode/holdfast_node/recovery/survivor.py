@@ -38,7 +38,7 @@ from holdfast_node.cache.encoding.commands import (
     policy_message,
     seal_message,
 )
-from holdfast_node.cache.keyspace.bucket import RECORD_OVERHEAD
+from holdfast_node.cache.keyspace.record import RECORD_OVERHEAD
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import RECOVERY_LEVEL

@@ -241,7 +241,7 @@ class Reads:
         self._circuit.open_since = None  # a majority has just answered
         if self._group.applied_index < index:
             self._wait_for(index, read, until)
-        elif self._shard.state.buckets.deadlines.count:
+        elif self._shard.state.pages.deadlines.count:
             self._wait_for_expiry(read, until)
         else:
             self._ready(read)
@@ -349,8 +349,8 @@ class Reads:
 
     def _look_up(self, read: Read, origin: Origin, room: int, within: bool) -> Taken:
         state = self._shard.state
-        buckets, hide_at, now_ms = state.buckets, 0, origin.stamp_ms
-        if buckets.deadlines.count:
+        pages, hide_at, now_ms = state.pages, 0, origin.stamp_ms
+        if pages.deadlines.count:
             hide_at, now_ms = self._hide_at(read.level), self._shard.time_ms()
         ops = read.ops[read.at :]
         results: Results = []
@@ -358,9 +358,7 @@ class Reads:
         for op in ops:
             if within and size + state.read_bytes(op, hide_at) > room:
                 break
-            result = (
-                found(buckets.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
-            )
+            result = found(pages.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
             if (value := result.value) is not None:
                 hits += 1
                 size += len(value)

@@ -37,7 +37,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -54,8 +54,9 @@ logger = logging.getLogger(__name__)
 BATCH_BYTES = limits.WATCH_BATCH_BYTES
 # Keys in one page of a snapshot.
 PAGE_KEYS = 1000
-# Events of the history that a replaying watcher holds at a time.
+# A replaying watcher reads so many events of the history at a time, and holds its own copy of so many bytes.
 REPLAY_EVENTS = 16 * 1024
+REPLAY_BYTES = limits.MIB
 # Previous values of a revision beyond this are left out, so that a message stays within gRPC's limit.
 PREVIOUS_BYTES_MAX = 2 * limits.MIB
 # Shards that were merged again have counted the same revisions, and a batch has whole revisions. One that
@@ -353,7 +354,7 @@ class WatchHub:
         watcher.then = None
         try:
             if watcher.line == self._group:
-                events: Sequence[Event] = self._source.events_after(watcher.cursor)
+                events = self._source.events_after(watcher.cursor)
                 # Some revisions have no events, so the history reaches to the state's revision.
                 last = self._source.revision
             else:
@@ -363,20 +364,13 @@ class WatchHub:
         except CompactedError:
             self._overtaken(watcher)
             return False
-        if not events and watcher.snapshot is None and watcher.then is None:
+        count, stopped_at = _fill_backlog(watcher, events)
+        if not count and watcher.snapshot is None and watcher.then is None:
             self._go_live(watcher)
             return False
-        ends = min(REPLAY_EVENTS, len(events))
-        while 0 < ends < len(events) and events[ends].revision == events[ends - 1].revision:
-            ends += 1
-        if ends < len(events):
-            last, watcher.then = events[ends - 1].revision, None
+        if stopped_at is not None:
+            last, watcher.then = stopped_at, None
         watcher.backlog_ends = last
-        keys, wants, shown = watcher.keys, watcher.wants, watcher.snapshot
-        watcher.backlog = deque(
-            event for event in events[:ends]
-            if event.key in keys and wants(event.key) and (shown is None or not shown.has_shown(event))
-        )  # fmt: skip
         if not watcher.backlog:
             self._reach(watcher, last)
         return bool(watcher.backlog)
@@ -543,3 +537,19 @@ class WatchHub:
             # A defect in one receiver must not cost the other watchers of the entry their events.
             logger.exception("a watcher's receiver failed; its watch has ended")
             self.cancel(watcher)
+
+
+def _fill_backlog(watcher: Watcher, events: Iterable[Event]) -> tuple[int, int | None]:
+    """Takes whole revisions. Returns how many events it has read, and its last revision if more follow."""
+    keys, wants, shown = watcher.keys, watcher.wants, watcher.snapshot
+    watcher.backlog = backlog = deque[Event]()
+    count = size = revision = 0
+    for event in events:
+        if event.revision != revision and (count >= REPLAY_EVENTS or size >= REPLAY_BYTES):
+            return count, revision
+        count, revision = count + 1, event.revision
+        if event.key in keys and wants(event.key) and (shown is None or not shown.has_shown(event)):
+            backlog.append(event)
+            size += limits.EVENT_OVERHEAD_BYTES + len(event.key)
+            size += len(event.record or b"") + len(event.previous or b"")
+    return count, None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError
@@ -55,7 +55,7 @@ class Source(Protocol):
     @property
     def oldest_revision(self) -> int: ...
 
-    def events_after(self, revision: int) -> Sequence[Event]:
+    def events_after(self, revision: int) -> Iterable[Event]:
         """Raises CompactedError."""
         ...
 

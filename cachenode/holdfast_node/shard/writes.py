@@ -16,7 +16,7 @@ Invariants:
   never pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
-- On a full disk only deletes and renewals are proposed.
+- Without any room, on a disk or in memory, only deletes and renewals are proposed.
 - The queue is bounded in operations, bytes and waiting time; beyond that, writes are refused BUSY. A frame
   whose answer would come too late would only delay the others.
 
@@ -310,14 +310,14 @@ class Writes:
         parts: list[_Part] = []
         size = weight = 0
         queue, now = self._queue, self._clock.monotonic()
-        no_disk = self._shard.refusal_of_growth()
-        is_paused = self._shard.memory_bound.is_paused if no_disk is None else no_disk.reason is Reason.BUSY
+        no_room = self._shard.refusal_of_growth()
+        is_paused = self._shard.memory_bound.is_paused if no_room is None else no_room.reason is Reason.BUSY
         may_hold = self._shard.slices.units or is_paused
         while queue:
             write = queue[0]
             is_over = write.settled or write.deadline <= now
-            if is_over or (no_disk is not None and not is_paused and not _is_upkeep(write.ops)):
-                self._skip_first(no_disk, now)
+            if is_over or (no_room is not None and not is_paused and not _is_upkeep(write.ops)):
+                self._skip_first(no_room, now)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
                 if parts or self._proposed_at:  # they may make room
@@ -344,14 +344,14 @@ class Writes:
             parts.append(_Part(write, 0, write.proposed))
         return parts
 
-    def _skip_first(self, no_disk: HoldfastError | None, now: float) -> None:
-        """The first frame is overdue, or would add to a full disk."""
+    def _skip_first(self, no_room: HoldfastError | None, now: float) -> None:
+        """The first frame is overdue, or would add to a node without room."""
         write = self._queue[0]
         self._take_first()
         if write.deadline <= now:  # the timers of this turn may not have run yet
             self.overdue(write)
-        elif no_disk is not None and not write.settled:
-            self._refuse_growth(write, no_disk)
+        elif no_room is not None and not write.settled:
+            self._refuse_growth(write, no_room)
 
     def _refuse_growth(self, write: Write, why: HoldfastError) -> None:
         """Its deletes and renewals return to the queue, if the rest of the frame names none of their keys."""

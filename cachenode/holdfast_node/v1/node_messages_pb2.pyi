@@ -264,6 +264,8 @@ class MemoryReport(_message.Message):
     PAUSED_GROUPS_FIELD_NUMBER: _builtins.int
     DISK_FIELD_NUMBER: _builtins.int
     CACHE_BOUNDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    UNPACKED_KEPT_BYTES_FIELD_NUMBER: _builtins.int
     limit_bytes: _builtins.int
     """The memory that the process may use, and uses."""
     used_bytes: _builtins.int
@@ -277,6 +279,8 @@ class MemoryReport(_message.Message):
     cache_bytes_max: _builtins.int
     """The memory that the keys of each evicting shard may take, and the history of each shard."""
     history_bytes_max: _builtins.int
+    unpacked_kept_bytes: _builtins.int
+    """What kept_bytes would be in release 0.5.0, which neither packs nor compresses."""
     @_builtins.property
     def paused_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Their leaders should propose no writes until this node has shortened its logs."""
@@ -288,6 +292,10 @@ class MemoryReport(_message.Message):
     @_builtins.property
     def cache_bounds(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """By namespace, in place of cache_bytes_max, which takes no account of namespaces. Only those near either bound."""
+
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaMemory]:
+        """Its replicas of level 7, while its keys take more than half of keys_bytes_max."""
 
     def __init__(
         self,
@@ -303,14 +311,52 @@ class MemoryReport(_message.Message):
         paused_groups: _abc.Iterable[_builtins.int] | None = ...,
         disk: Global___DiskReport | None = ...,
         cache_bounds: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        replicas: _abc.Iterable[Global___ReplicaMemory] | None = ...,
+        unpacked_kept_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bounds", b"cache_bounds", "cache_bytes_max", b"cache_bytes_max", "disk", b"disk", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bounds", b"cache_bounds", "cache_bytes_max", b"cache_bytes_max", "disk", b"disk", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "replicas", b"replicas", "unpacked_kept_bytes", b"unpacked_kept_bytes", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MemoryReport: _TypeAlias = MemoryReport  # noqa: Y015
+
+@_typing.final
+class ReplicaMemory(_message.Message):
+    """How well one replica has packed its keys. That differs between the replicas of a shard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    COUNTED_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    IS_COMPRESSED_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    applied: _builtins.int
+    """The report includes the entries up to this index."""
+    counted_bytes: _builtins.int
+    """The size of its keys as counted against the budget, and their memory."""
+    memory_bytes: _builtins.int
+    is_compressed: _builtins.bool
+    """It has compressed values, so an overwrite of equal length may need more memory."""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        applied: _builtins.int = ...,
+        counted_bytes: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
+        is_compressed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "counted_bytes", b"counted_bytes", "group", b"group", "is_compressed", b"is_compressed", "memory_bytes", b"memory_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicaMemory: _TypeAlias = ReplicaMemory  # noqa: Y015
 
 @_typing.final
 class DiskReport(_message.Message):
@@ -491,6 +537,7 @@ class ReplicaReport(_message.Message):
     HOT_KEY_FIELD_NUMBER: _builtins.int
     QUEUES_FIELD_NUMBER: _builtins.int
     CONFIRMED_EPOCH_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     leads: _builtins.bool
     """It leads its group and has applied every entry of earlier terms."""
@@ -519,6 +566,8 @@ class ReplicaReport(_message.Message):
     """A key that takes most of the load alone. Empty: there is none."""
     confirmed_epoch: _builtins.int
     """The epoch of the latest PolicyOrder that its applied state fulfils. 0: none."""
+    memory_bytes: _builtins.int
+    """The memory that its keys and queues take. 0: the node runs an earlier release."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
         """One for each consumer."""
@@ -545,10 +594,11 @@ class ReplicaReport(_message.Message):
         hot_key: _builtins.bytes = ...,
         queues: _abc.Iterable[_types_pb2.QueueFigures] | None = ...,
         confirmed_epoch: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "memory_bytes", b"memory_bytes", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1002,6 +1052,7 @@ class NamespaceMetadata(_message.Message):
     MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -1016,6 +1067,8 @@ class NamespaceMetadata(_message.Message):
     home: _builtins.int
     leases: _builtins.bool
     """Level 5. As in holdfast.v1.Namespace."""
+    uncompressed: _builtins.bool
+    """Level 7. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -1044,10 +1097,11 @@ class NamespaceMetadata(_message.Message):
         mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int = ...,
         leases: _builtins.bool = ...,
+        uncompressed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -138,6 +138,7 @@ class PlacementNamespace(_message.Message):
     MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -152,6 +153,8 @@ class PlacementNamespace(_message.Message):
     home: _builtins.int
     leases: _builtins.bool
     """Level 5. As in holdfast.v1.Namespace."""
+    uncompressed: _builtins.bool
+    """Level 7. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -181,10 +184,11 @@ class PlacementNamespace(_message.Message):
         mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int = ...,
         leases: _builtins.bool = ...,
+        uncompressed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -705,6 +709,7 @@ class PlacementSetNamespace(_message.Message):
     IF_MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -716,6 +721,8 @@ class PlacementSetNamespace(_message.Message):
     home: _builtins.int
     leases: _builtins.bool
     """Level 5. As in holdfast.v1.Namespace."""
+    uncompressed: _builtins.bool
+    """Level 7. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. The limits that are present are set; 0 removes one."""
@@ -746,10 +753,11 @@ class PlacementSetNamespace(_message.Message):
         if_mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int | None = ...,
         leases: _builtins.bool | None = ...,
+        uncompressed: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
@@ -767,6 +775,8 @@ class PlacementSetNamespace(_message.Message):
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
     _WhichOneofReturnType__strict_ttl: _TypeAlias = _typing.Literal["strict_ttl"]  # noqa: Y015
     _WhichOneofArgType__strict_ttl: _TypeAlias = _typing.Literal["_strict_ttl", b"_strict_ttl"]  # noqa: Y015
+    _WhichOneofReturnType__uncompressed: _TypeAlias = _typing.Literal["uncompressed"]  # noqa: Y015
+    _WhichOneofArgType__uncompressed: _TypeAlias = _typing.Literal["_uncompressed", b"_uncompressed"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__budget_bytes) -> _WhichOneofReturnType__budget_bytes | None: ...
     @_typing.overload
@@ -783,6 +793,8 @@ class PlacementSetNamespace(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__strict_ttl) -> _WhichOneofReturnType__strict_ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__uncompressed) -> _WhichOneofReturnType__uncompressed | None: ...
 
 Global___PlacementSetNamespace: _TypeAlias = PlacementSetNamespace  # noqa: Y015
 

@@ -30,6 +30,9 @@ class Chunk(_message.Message):
     SESSIONS_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     TAIL_FIELD_NUMBER: _builtins.int
+    DICTIONARY_FIELD_NUMBER: _builtins.int
+    dictionary: _builtins.bytes
+    """Level 7. A zstd dictionary. They are numbered from 1, and each precedes the pages that use it."""
     @_builtins.property
     def head(self) -> Global___Head: ...
     @_builtins.property
@@ -48,12 +51,13 @@ class Chunk(_message.Message):
         sessions: Global___Sessions | None = ...,
         events: Global___Events | None = ...,
         tail: Global___Tail | None = ...,
+        dictionary: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["head", "records", "sessions", "events", "tail"]  # noqa: Y015
+    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["head", "records", "sessions", "events", "tail", "dictionary"]  # noqa: Y015
     _WhichOneofArgType_part: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_part) -> _WhichOneofReturnType_part | None: ...
 
@@ -400,6 +404,7 @@ class Records(_message.Message):
     MARKS_FIELD_NUMBER: _builtins.int
     DISCARDED_FIELD_NUMBER: _builtins.int
     TOMBSTONES_FIELD_NUMBER: _builtins.int
+    PAGES_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Level 4. The id of the consumer in whose queue they are; 0: they are the keys. See change_queue.py."""
     refused: _builtins.bool
@@ -418,6 +423,10 @@ class Records(_message.Message):
         value.
         """
 
+    @_builtins.property
+    def pages(self) -> _containers.RepeatedCompositeFieldContainer[Global___Page]:
+        """Level 7. In place of `keys` and `records`."""
+
     def __init__(
         self,
         *,
@@ -428,14 +437,66 @@ class Records(_message.Message):
         marks: _builtins.bool = ...,
         discarded: _builtins.bool = ...,
         tombstones: _builtins.bool = ...,
+        pages: _abc.Iterable[Global___Page] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "discarded", b"discarded", "keys", b"keys", "marks", b"marks", "records", b"records", "refused", b"refused", "tombstones", b"tombstones"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "discarded", b"discarded", "keys", b"keys", "marks", b"marks", "pages", b"pages", "records", b"records", "refused", b"refused", "tombstones", b"tombstones"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Records: _TypeAlias = Records  # noqa: Y015
+
+@_typing.final
+class Page(_message.Message):
+    """See keyspace/page.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    KEY_COUNT_FIELD_NUMBER: _builtins.int
+    COUNTED_BYTES_FIELD_NUMBER: _builtins.int
+    DEADLINE_COUNT_FIELD_NUMBER: _builtins.int
+    DUE_FIELD_NUMBER: _builtins.int
+    OUTSIDE_FIELD_NUMBER: _builtins.int
+    DICTIONARY_FIELD_NUMBER: _builtins.int
+    SHIFT_MS_FIELD_NUMBER: _builtins.int
+    start: _builtins.bytes
+    """No key of the page is lower, and all keys of earlier pages are."""
+    data: _builtins.bytes
+    key_count: _builtins.int
+    counted_bytes: _builtins.int
+    deadline_count: _builtins.int
+    due: _builtins.bytes
+    dictionary: _builtins.int
+    """0: none."""
+    shift_ms: _builtins.int
+    """To be added to the deadlines in `data` and `outside`. `due` includes it."""
+    @_builtins.property
+    def outside(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Each key, followed by its header and stored value."""
+
+    def __init__(
+        self,
+        *,
+        start: _builtins.bytes = ...,
+        data: _builtins.bytes = ...,
+        key_count: _builtins.int = ...,
+        counted_bytes: _builtins.int = ...,
+        deadline_count: _builtins.int = ...,
+        due: _builtins.bytes = ...,
+        outside: _abc.Iterable[_builtins.bytes] | None = ...,
+        dictionary: _builtins.int = ...,
+        shift_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counted_bytes", b"counted_bytes", "data", b"data", "deadline_count", b"deadline_count", "dictionary", b"dictionary", "due", b"due", "key_count", b"key_count", "outside", b"outside", "shift_ms", b"shift_ms", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Page: _TypeAlias = Page  # noqa: Y015
 
 @_typing.final
 class Sessions(_message.Message):
@@ -594,23 +655,62 @@ class Events(_message.Message):
 
     EVENTS_FIELD_NUMBER: _builtins.int
     LINE_FIELD_NUMBER: _builtins.int
+    BLOCK_FIELD_NUMBER: _builtins.int
     line: _builtins.int
     """0: the group's own line; n: the n-th closed line."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]: ...
+    @_builtins.property
+    def block(self) -> Global___EventBlock:
+        """Level 7. In place of `events`."""
+
     def __init__(
         self,
         *,
         events: _abc.Iterable[Global___Event] | None = ...,
         line: _builtins.int = ...,
+        block: Global___EventBlock | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["block", b"block"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "line", b"line"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "events", b"events", "line", b"line"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Events: _TypeAlias = Events  # noqa: Y015
+
+@_typing.final
+class EventBlock(_message.Message):
+    """See keyspace/event_log.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATA_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    COUNTED_BYTES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    """A zstd frame with a MessagePack array of events."""
+    count: _builtins.int
+    counted_bytes: _builtins.int
+    """As counted against the bound of the history."""
+    revision: _builtins.int
+    """Of its last event."""
+    def __init__(
+        self,
+        *,
+        data: _builtins.bytes = ...,
+        count: _builtins.int = ...,
+        counted_bytes: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "counted_bytes", b"counted_bytes", "data", b"data", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EventBlock: _TypeAlias = EventBlock  # noqa: Y015
 
 @_typing.final
 class Event(_message.Message):

@@ -20,7 +20,7 @@ from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.types import Item
 from holdfast.v1 import backup_pb2 as pb
-from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_worker.write_behind.settings import KIND as WRITE_BEHIND
 
 from holdfast_cli.backup.manifest import Image, pieces

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.placement_pb2 import Namespace
-from holdfast_node.cache.keyspace.bucket import counted_bytes
+from holdfast_node.cache.keyspace.record import counted_bytes
 
 from holdfast_cli.namespace.settings import eviction_name, limit_texts, with_defaults
 from holdfast_cli.output import count_text, size_text
@@ -42,6 +42,7 @@ def _settings(namespace: Namespace) -> list[str]:
         f"budget {budget}",
         count_text(namespace.replicas, "replica"),
         "leases" if namespace.leases else "no leases",
+        "no compression" if namespace.uncompressed else "compression",
         "strict ttl" if namespace.strict_ttl else "no strict ttl",
         *limit_texts(namespace),
     ]

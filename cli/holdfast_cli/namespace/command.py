@@ -133,12 +133,19 @@ def namespace_fields(namespace: Namespace) -> Fields:
         "eviction": eviction_name(namespace),
         **json_fields(namespace, "strict_ttl leases replicas unit_parts unit_separator"),
         **json_fields(namespace, "hashed shards"),
+        "compression": not namespace.uncompressed,
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
+        "memory_bytes": namespace.memory_bytes if _is_measured(namespace) else None,
         "uncounted_shards": namespace.uncounted_shards,
         **limit_fields(namespace),
         **({"mirror": texts[0]} if (texts := _mirror_texts(namespace)) else {}),
     }
+
+
+def _is_measured(namespace: Namespace) -> bool:
+    """Nodes of earlier releases report keys, but not their memory."""
+    return not namespace.uncounted_shards and bool(namespace.memory_bytes or not namespace.keys)
 
 
 def _mirror_texts(namespace: Namespace) -> list[str]:
@@ -168,7 +175,7 @@ def _policy_text(namespace: Namespace) -> str:
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
-    words += ["leases"] * namespace.leases
+    words += ["leases"] * namespace.leases + ["no compression"] * namespace.uncompressed
     return ", ".join(words + limit_texts(namespace) + _mirror_texts(namespace))
 
 
@@ -260,6 +267,11 @@ LEASES = click.option(
     help="Whether leaders serve linearizable reads under a read lease. Reads are then faster, but depend on"
     " the nodes' clocks, and a failover takes about 0.3 s. Off in a new namespace.",
 )  # fmt: skip
+COMPRESSION = click.option(
+    "--no-compression/--compression", "uncompressed", default=None,
+    help="Whether nodes compress values in memory. Their dictionaries can keep pieces of deleted values."
+    " Compression is on in a new namespace.",
+)  # fmt: skip
 EVICTION = click.option(
     "--eviction", metavar="POLICY",
     help="Eviction policy of a full shard: adaptive, lru, lfu, slru, lru-k, fifo, random or clock. A new"
@@ -279,6 +291,7 @@ EVICTION = click.option(
     help="Never return a key that has expired according to the clock of the replica that answers.",
 )  # fmt: skip
 @LEASES
+@COMPRESSION
 @click.option(
     "--replicas",
     type=click.IntRange(1, 7),
@@ -310,7 +323,7 @@ EVICTION = click.option(
 def create(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool,
     strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool,
-    shards: int | Literal["auto"] | None,
+    shards: int | Literal["auto"] | None, uncompressed: bool | None,
     cuts: tuple[str, ...], leases: bool | None, dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Creates a namespace.
@@ -334,6 +347,7 @@ def create(
         wanted = pb.Namespace(
             name=name, budget_bytes=budget_bytes or 0, strict_ttl=strict_ttl, replicas=replicas,
             unit_parts=unit_parts, unit_separator=unit_separator, hashed=hashed, leases=bool(leases),
+            uncompressed=bool(uncompressed),
         )  # fmt: skip
         set_limits(wanted, limits)
         _set_eviction(wanted, "default" if eviction is None and not noevict else eviction, noevict or None)
@@ -362,6 +376,7 @@ def create(
     "--strict-ttl/--no-strict-ttl", default=None, help="Whether an expired key must never be returned."
 )
 @LEASES
+@COMPRESSION
 @click.option(
     "--replicas",
     type=click.IntRange(1, 7),
@@ -371,19 +386,21 @@ def create(
 @cluster_options
 def set_policy(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool | None,
-    strict_ttl: bool | None, leases: bool | None, replicas: int | None, dry_run: bool, **limits: int | None,
+    strict_ttl: bool | None, leases: bool | None, uncompressed: bool | None, replicas: int | None,
+    dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Changes the policy of a namespace.
 
     Settings that you do not specify stay as they are. --unit and --hashed are fixed when the namespace is
     created.
     """
-    if {budget_bytes, eviction, noevict, strict_ttl, leases, replicas, *limits.values()} == {None}:
+    settings = (budget_bytes, eviction, noevict, strict_ttl, leases, uncompressed, replicas)
+    if {*settings, *limits.values()} == {None}:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
     with sendable():
         request = pb.SetNamespaceRequest(
             name=name, budget_bytes=budget_bytes, strict_ttl=strict_ttl, leases=leases, replicas=replicas,
-            dry_run=dry_run,
+            uncompressed=uncompressed, dry_run=dry_run,
         )  # fmt: skip
         request.drop_limits.extend(set_limits(request, limits))
         _set_eviction(request, eviction, noevict)

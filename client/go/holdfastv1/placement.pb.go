@@ -3991,7 +3991,13 @@ type Namespace struct {
 	// If true, a shard's leader serves linearizable reads under a read lease, without asking a quorum each time. Reads
 	// are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed. Needs
 	// feature level 5.
-	Leases        bool `protobuf:"varint,27,opt,name=leases,proto3" json:"leases,omitempty"`
+	Leases bool `protobuf:"varint,27,opt,name=leases,proto3" json:"leases,omitempty"`
+	// If true, nodes do not compress its values. Otherwise they may train a dictionary, which can keep pieces of values
+	// that were deleted since. Needs feature level 7, below which no values are compressed.
+	Uncompressed bool `protobuf:"varint,28,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
+	// Output only: the memory that one replica of each shard takes for keys and queues, after compression. `bytes` is
+	// the logical size. 0 if a node of an earlier release leads a shard.
+	MemoryBytes   uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4150,6 +4156,20 @@ func (x *Namespace) GetLeases() bool {
 		return x.Leases
 	}
 	return false
+}
+
+func (x *Namespace) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
+}
+
+func (x *Namespace) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
 }
 
 type ListNamespacesRequest struct {
@@ -4367,7 +4387,9 @@ type SetNamespaceRequest struct {
 	DropConsumer   string `protobuf:"bytes,11,opt,name=drop_consumer,json=dropConsumer,proto3" json:"drop_consumer,omitempty"`
 	DiscardChanges bool   `protobuf:"varint,12,opt,name=discard_changes,json=discardChanges,proto3" json:"discard_changes,omitempty"`
 	// As in Namespace. If absent, the setting is left unchanged.
-	Leases        *bool `protobuf:"varint,13,opt,name=leases,proto3,oneof" json:"leases,omitempty"`
+	Leases *bool `protobuf:"varint,13,opt,name=leases,proto3,oneof" json:"leases,omitempty"`
+	// As in Namespace. If absent, the setting is left unchanged.
+	Uncompressed  *bool `protobuf:"varint,14,opt,name=uncompressed,proto3,oneof" json:"uncompressed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4489,6 +4511,13 @@ func (x *SetNamespaceRequest) GetDiscardChanges() bool {
 func (x *SetNamespaceRequest) GetLeases() bool {
 	if x != nil && x.Leases != nil {
 		return *x.Leases
+	}
+	return false
+}
+
+func (x *SetNamespaceRequest) GetUncompressed() bool {
+	if x != nil && x.Uncompressed != nil {
+		return *x.Uncompressed
 	}
 	return false
 }
@@ -6036,7 +6065,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"]\n" +
 	"\x12RemoveNodeResponse\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.holdfast.v1.NodeR\x04node\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xc2\x05\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\x89\x06\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04R\vbudgetBytes\x12;\n" +
@@ -6058,7 +6087,9 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\tconsumers\x18\x15 \x03(\v2\x15.holdfast.v1.ConsumerR\tconsumers\x12+\n" +
 	"\x06mirror\x18\x19 \x01(\v2\x13.holdfast.v1.MirrorR\x06mirror\x12\x12\n" +
 	"\x04home\x18\x1a \x01(\aR\x04home\x12\x16\n" +
-	"\x06leases\x18\x1b \x01(\bR\x06leases\"N\n" +
+	"\x06leases\x18\x1b \x01(\bR\x06leases\x12\"\n" +
+	"\funcompressed\x18\x1c \x01(\bR\funcompressed\x12!\n" +
+	"\fmemory_bytes\x18\x1d \x01(\x04R\vmemoryBytes\"N\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVICTION_CLOCK\x10\x01\x12\x14\n" +
@@ -6076,7 +6107,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\x12$\n" +
-	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\xc9\x04\n" +
+	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\x83\x05\n" +
 	"\x13SetNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04H\x00R\vbudgetBytes\x88\x01\x01\x12;\n" +
@@ -6093,11 +6124,13 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	" \x01(\v2\x15.holdfast.v1.ConsumerR\vsetConsumer\x12#\n" +
 	"\rdrop_consumer\x18\v \x01(\tR\fdropConsumer\x12'\n" +
 	"\x0fdiscard_changes\x18\f \x01(\bR\x0ediscardChanges\x12\x1b\n" +
-	"\x06leases\x18\r \x01(\bH\x03R\x06leases\x88\x01\x01B\x0f\n" +
+	"\x06leases\x18\r \x01(\bH\x03R\x06leases\x88\x01\x01\x12'\n" +
+	"\funcompressed\x18\x0e \x01(\bH\x04R\funcompressed\x88\x01\x01B\x0f\n" +
 	"\r_budget_bytesB\r\n" +
 	"\v_strict_ttlB\v\n" +
 	"\t_replicasB\t\n" +
-	"\a_leases\"_\n" +
+	"\a_leasesB\x0f\n" +
+	"\r_uncompressed\"_\n" +
 	"\x16DeleteNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aconfirm\x18\x02 \x01(\tR\aconfirm\x12\x17\n" +

@@ -20,6 +20,8 @@ def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace
         return f"evicts by clock and not by {asked.eviction_policy}"
     if asked.leases and not answered.leases:
         return "has no leases"
+    if asked.uncompressed and not answered.uncompressed:
+        return "has no setting for compression"
     return ""
 
 

@@ -43,6 +43,7 @@ def seconds(given: object, field: str) -> float | None:
 def set_settings(
     message: pb.Namespace | pb.SetNamespaceRequest, eviction: str | None, limits: Limits | None,
     budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None, leases: bool | None,
+    compression: bool | None,
 ) -> None:  # fmt: skip
     """Sets the fields that the two messages share. None leaves one out."""
     if eviction == NOEVICT:
@@ -61,6 +62,8 @@ def set_settings(
         message.strict_ttl = flag(strict_ttl, "strict_ttl")
     if leases is not None:
         message.leases = flag(leases, "leases")
+    if compression is not None:
+        message.uncompressed = not flag(compression, "compression")
 
 
 def _set_limits(message: NamespaceLimits, limits: object) -> None:
@@ -77,6 +80,7 @@ def check_serves(existing: Namespace, wanted: pb.Namespace) -> None:
     kept = {
         f"eviction={NOEVICT!r}": wanted.eviction != wanted.EVICTION_NOEVICT or existing.eviction == NOEVICT,
         "strict_ttl=True": existing.strict_ttl or not wanted.strict_ttl,
+        "compression=False": not (existing.compression and wanted.uncompressed),
         "hashed=True": existing.hashed or not wanted.hashed,
         "these units": not wanted.unit_parts or units == (existing.unit_parts, existing.unit_separator),
     }

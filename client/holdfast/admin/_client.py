@@ -69,6 +69,7 @@ class AdminClient:
         replicas: int | None = None,
         strict_ttl: bool = False,
         leases: bool = False,
+        compression: bool = True,
         hashed: bool = False,
         shards: int | Literal["auto"] | None = None,
         cuts: Iterable[str | bytes] = (),
@@ -88,6 +89,7 @@ class AdminClient:
             replicas: of each shard, as far as there are nodes. Default: 3.
             strict_ttl: never return a key that has expired.
             leases: serve linearizable reads by a lease: faster, but dependent on the nodes' clocks.
+            compression: let nodes compress values. Their dictionaries can keep pieces of deleted values.
             hashed: spread the keys by the hash of their unit, instead of keeping them in order.
             shards: how many a hashed namespace starts with; "auto": one for each node. Default: 1.
             cuts: the keys at which further shards begin, if it is not hashed.
@@ -106,7 +108,7 @@ class AdminClient:
         if len(wanted.unit_separator) != 1:
             raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
         policy = "default" if eviction is None else eviction
-        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases)
+        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases, compression)
         count, starts = _first_shards(shards, cuts, hashed=hashed)
         flag(exist_ok, "exist_ok")
         request = pb.CreateNamespaceRequest(
@@ -149,10 +151,11 @@ class AdminClient:
         replicas: int | None = None,
         strict_ttl: bool | None = None,
         leases: bool | None = None,
+        compression: bool | None = None,
     ) -> Namespace:
         """Changes the settings that are given; see `create_namespace`. `limits` replaces all limits."""
         request = pb.SetNamespaceRequest(name=checked_namespace(name))
-        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl, leases)
+        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl, leases, compression)
         if limits is not None:
             request.drop_limits.extend(limit for limit, value in asdict(limits).items() if value is None)
         if request == pb.SetNamespaceRequest(name=name):

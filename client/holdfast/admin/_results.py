@@ -55,6 +55,7 @@ class Namespace:
     keys: int | None
     bytes: int | None
     leases: bool = False
+    compression: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,6 +117,7 @@ def namespace_of(found: pb.Namespace) -> Namespace:
         replicas=found.replicas or 3,
         strict_ttl=found.strict_ttl,
         leases=found.leases,
+        compression=not found.uncompressed,
         hashed=found.hashed,
         unit_parts=found.unit_parts,
         unit_separator=found.unit_separator or b"/",

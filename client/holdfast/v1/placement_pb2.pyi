@@ -2097,6 +2097,8 @@ class Namespace(_message.Message):
     MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    UNCOMPRESSED_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
@@ -2143,6 +2145,14 @@ class Namespace(_message.Message):
     are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed. Needs
     feature level 5.
     """
+    uncompressed: _builtins.bool
+    """If true, nodes do not compress its values. Otherwise they may train a dictionary, which can keep pieces of values
+    that were deleted since. Needs feature level 7, below which no values are compressed.
+    """
+    memory_bytes: _builtins.int
+    """Output only: the memory that one replica of each shard takes for keys and queues, after compression. `bytes` is
+    the logical size. 0 if a node of an earlier release leads a shard.
+    """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """The namespace's quotas and rate limits. Absent if it has none."""
@@ -2176,10 +2186,12 @@ class Namespace(_message.Message):
         mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int = ...,
         leases: _builtins.bool = ...,
+        uncompressed: _builtins.bool = ...,
+        memory_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "leases", b"leases", "limits", b"limits", "memory_bytes", b"memory_bytes", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2300,6 +2312,7 @@ class SetNamespaceRequest(_message.Message):
     DROP_CONSUMER_FIELD_NUMBER: _builtins.int
     DISCARD_CHANGES_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
@@ -2315,6 +2328,8 @@ class SetNamespaceRequest(_message.Message):
     """
     discard_changes: _builtins.bool
     leases: _builtins.bool
+    """As in Namespace. If absent, the setting is left unchanged."""
+    uncompressed: _builtins.bool
     """As in Namespace. If absent, the setting is left unchanged."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
@@ -2346,10 +2361,11 @@ class SetNamespaceRequest(_message.Message):
         drop_consumer: _builtins.str = ...,
         discard_changes: _builtins.bool = ...,
         leases: _builtins.bool | None = ...,
+        uncompressed: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "leases", b"leases", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "leases", b"leases", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
@@ -2359,6 +2375,8 @@ class SetNamespaceRequest(_message.Message):
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
     _WhichOneofReturnType__strict_ttl: _TypeAlias = _typing.Literal["strict_ttl"]  # noqa: Y015
     _WhichOneofArgType__strict_ttl: _TypeAlias = _typing.Literal["_strict_ttl", b"_strict_ttl"]  # noqa: Y015
+    _WhichOneofReturnType__uncompressed: _TypeAlias = _typing.Literal["uncompressed"]  # noqa: Y015
+    _WhichOneofArgType__uncompressed: _TypeAlias = _typing.Literal["_uncompressed", b"_uncompressed"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__budget_bytes) -> _WhichOneofReturnType__budget_bytes | None: ...
     @_typing.overload
@@ -2367,6 +2385,8 @@ class SetNamespaceRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__strict_ttl) -> _WhichOneofReturnType__strict_ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__uncompressed) -> _WhichOneofReturnType__uncompressed | None: ...
 
 Global___SetNamespaceRequest: _TypeAlias = SetNamespaceRequest  # noqa: Y015
 

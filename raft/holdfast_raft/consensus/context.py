@@ -80,6 +80,8 @@ class DiskState(Protocol):
 class Room(Protocol):
     """The disk space for snapshots; see node/disk_room.py."""
 
+    image_bytes: Callable[[int], int | None]
+
     is_tight: bool
 
     def refusal(self) -> RaftError | None: ...

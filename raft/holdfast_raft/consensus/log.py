@@ -16,6 +16,7 @@ The camelCase methods are PySyncObj's Journal interface (pysyncobj/journal.py of
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol, overload
@@ -53,6 +54,7 @@ class LogLimits:
         snapshot_rest: after some steps, the snapshots of a node pause this many times as long as those took.
             Clients wait for the loop and none waits for a snapshot, so snapshots get a fifth of its time.
         entry_bytes: what an entry counts for in trailing_bytes and copied_bytes, besides its data.
+        early_snapshot_bytes: the least log for which a snapshot is taken early (own_snapshots.py).
     """
 
     snapshot_after_bytes: int = 64 * 1024 * 1024
@@ -62,6 +64,7 @@ class LogLimits:
     copied_bytes: int = 256 * 1024 * 1024
     snapshot_rest: float = 4
     entry_bytes: int = 0
+    early_snapshot_bytes: float = math.inf
 
 
 class GroupWal(Protocol):
@@ -117,6 +120,10 @@ class Journal:
         unsynced = self._unsynced
         while unsynced and unsynced[0][0] <= durable_lsn:
             self.durable_index = unsynced.popleft()[1]
+
+    def bytes_after(self, index: int) -> int:
+        """Returns the size of the entries after `index` that are in memory."""
+        return sum(map(len, self.commands[max(0, index - self.base_index) + 1 :]))
 
     def term_at(self, index: int) -> int | None:
         """Term of the entry (or the base) at `index`; None if it is not in memory."""

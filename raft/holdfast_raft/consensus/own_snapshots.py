@@ -5,7 +5,11 @@ follower or a copy needs one. It starts when the disk has room for it, and is wr
 pace that all groups share (snapshots/pace.py). Once its file is durable, the log starts behind it: the WAL
 may free the entries it covers. Some of them stay in memory for followers that lag a little.
 
+An *early* snapshot shortens the replay after a restart. It is taken when the log is large beside the
+state, or when writes have stopped. Entries earn the credit that early snapshots spend.
+
 Invariants:
+- Over time, early snapshots write at most half as much as the log.
 - An older snapshot is removed only after the BASE record that replaces it is durable.
 - The snapshot that a replica was copied from is not its own: it holds another group's state.
 """
@@ -14,6 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.log import LogPosition
@@ -25,6 +30,14 @@ logger = logging.getLogger(__name__)
 
 TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 500, 4 << 20, 0.002
 """One step of freeing the log, and the seconds between two. It may have 200 000 entries."""
+EARLY_PRICE = 2
+"""The bytes of entries that pay for one byte of an early snapshot."""
+PACKING_MIN = 0.25
+"""A state that compresses better still takes the time to write its pages."""
+QUIET_S = 1.0
+"""Writes have stopped if no entry was applied for this long."""
+QUIET_LOG_SHARE = 1 / 64
+"""Of a snapshot. A shorter log takes less time to replay than the snapshot takes to load."""
 
 
 class OwnSnapshots:
@@ -44,6 +57,11 @@ class OwnSnapshots:
         self.position = LogPosition(journal.base_index, journal.term_at(journal.base_index) or 0)
         self.is_wanted = self.has_failed = False
         self.is_unreadable = self.latest() is None
+        self._packing = 0.0  # the size of the latest snapshot, divided by its estimate
+        self._frozen_bytes = 0  # the estimate for the one that is being taken
+        self._credit_bytes = 0
+        self._is_early = False  # the one that is wanted or being taken
+        self._is_watching = False
         self._taking: SnapshotCapture | None = None
         self._applied_bytes = 0  # since the last snapshot
         self._keep_after = float("inf")
@@ -55,8 +73,37 @@ class OwnSnapshots:
 
     def applied(self, size_bytes: int) -> bool:
         """Counts applied entries towards the next snapshot. Returns whether that is due."""
+        limits = self._node.log_limits
         self._applied_bytes += size_bytes
-        return self._applied_bytes >= self._node.log_limits.snapshot_after_bytes
+        self._credit_bytes += size_bytes
+        if not self._is_watching and self._applied_bytes >= limits.early_snapshot_bytes:
+            self._watch_log(0)
+        return self._applied_bytes >= limits.snapshot_after_bytes
+
+    def _watch_log(self, before_bytes: int) -> None:
+        """Requests an early snapshot if one is due. Otherwise it looks again, as long as the log grows."""
+        log_bytes, is_quiet = self._applied_bytes, self._applied_bytes == before_bytes
+        self._is_watching = False
+        if self._group.stopped or log_bytes < self._node.log_limits.early_snapshot_bytes:
+            return
+        size_bytes = max(PACKING_MIN, self._packing) * self._image_bytes()
+        is_paid = self._credit_bytes >= EARLY_PRICE * size_bytes
+        may_borrow = is_quiet and self._credit_bytes >= 0 and log_bytes >= QUIET_LOG_SHARE * size_bytes
+        if before_bytes and not self.is_taking and (is_paid or may_borrow):
+            self._is_early |= not self.is_wanted
+            self.want()
+        elif self.is_taking or not is_quiet:
+            self._is_watching = True
+            self._node.call_later(QUIET_S, lambda: self._watch_log(log_bytes))
+
+    def _image_bytes(self) -> int:
+        """Returns an upper bound for the size of the next snapshot. 0: unknown."""
+        return self._node.room.image_bytes(self._group.id) or 0
+
+    @property
+    def is_taking(self) -> bool:
+        """Whether a snapshot is being written."""
+        return self._taking is not None
 
     def want(self) -> None:
         """Requests a snapshot. If one is being taken, that one serves."""
@@ -65,7 +112,7 @@ class OwnSnapshots:
             self._node.mark(self._group)
 
     def replace(self) -> None:
-        """The latest snapshot cannot be read: requests another, even at the same position."""
+        """Requests a snapshot even at the position of the latest, which is unreadable or badly packed."""
         self.is_unreadable = True
         self.want()
 
@@ -84,6 +131,9 @@ class OwnSnapshots:
         """Continues the snapshot that is being taken, or starts one that is due while none is received."""
         if self._taking is None:
             if not self.is_wanted and self._applied_bytes < self._node.log_limits.snapshot_after_bytes:
+                return
+            wake = partial(self._node.mark, self._group)
+            if not self._node.store.pace.may_freeze(self._group.id, self._image_bytes(), wake):
                 return
         elif not self._taking.wants_turn:
             return
@@ -123,6 +173,7 @@ class OwnSnapshots:
         if not self._node.room.claim(group.id):
             return
         self._applied_bytes = 0
+        self._frozen_bytes = self._image_bytes()
         writer = self._node.store.begin(group.id, index, term)
         taking = self._taking = SnapshotCapture(
             group.machine.freeze(),
@@ -130,21 +181,26 @@ class OwnSnapshots:
             term,
             writer,
             self._node.files,
-            lambda error: self._taken(taking, error),
+            lambda error: self._taken(taking, writer.size_bytes, error),
             lambda: self._node.mark(group),
         )
+        self._node.store.pace.frozen(group.id, self._frozen_bytes)
 
-    def _taken(self, taking: SnapshotCapture, error: BaseException | None) -> None:
+    def _taken(self, taking: SnapshotCapture, size_bytes: int, error: BaseException | None) -> None:
         group = self._group
         if self._taking is not taking or group.stopped:
             return  # cancelled during its last sync: the file may exist, but the log does not start there
         self._taking = None
+        self._node.store.pace.released(group.id)
         self.has_failed = error is not None
         if error is not None:
             self._node.room.release(group.id, error)
             return
         self.position = LogPosition(taking.index, taking.term)
         self.is_unreadable = False
+        price = EARLY_PRICE * size_bytes if self._is_early else 0
+        self._credit_bytes = min(self._credit_bytes - price, self._applied_bytes)
+        self._packing, self._is_early = size_bytes / max(1, self._frozen_bytes), False
         lsn = group.journal.start_after(taking.index, taking.term)
         self._in_steps(self._trim_memory())
         self.remove_older(lsn)
@@ -178,6 +234,7 @@ class OwnSnapshots:
         if self._taking is not None:
             taking, self._taking = self._taking, None
             taking.cancel()
+            self._node.store.pace.released(self._group.id)
             self._node.room.release(self._group.id)
 
     def installed(self, position: LogPosition) -> None:

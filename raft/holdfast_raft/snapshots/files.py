@@ -84,7 +84,7 @@ class SnapshotWriter:
         self._pieces: list[bytes] = [_header(*self._position)]
         self._position_changed = False
         self._count = 0
-        self._bytes = 0
+        self.size_bytes = 0
         self.crc = 0
         # The attributes below belong to the file thread.
         self._file: File | None = None
@@ -93,7 +93,7 @@ class SnapshotWriter:
         self._ended = False
 
     def __repr__(self) -> str:
-        return f"<SnapshotWriter {self._temporary}, {self._count} chunks, {self._bytes} bytes>"
+        return f"<SnapshotWriter {self._temporary}, {self._count} chunks, {self.size_bytes} bytes>"
 
     def add(self, chunk: bytes) -> None:
         """Buffers a chunk, which must not be empty."""
@@ -102,7 +102,7 @@ class SnapshotWriter:
         self.crc = crc32(chunk, crc32(length, self.crc))
         self._pieces += (length, _LENGTH.pack(self.crc), chunk)
         self._count += 1
-        self._bytes += len(chunk)
+        self.size_bytes += len(chunk)
 
     def set_position(self, index: int, term: int) -> None:
         """Corrects the log position of the snapshot. Call it before `finish`."""
@@ -116,7 +116,7 @@ class SnapshotWriter:
 
     def finish(self) -> SnapshotInfo:
         """Writes the rest and makes the file durable under its final name. Runs on the file thread."""
-        footer = _FOOTER.pack(_FOOTER_LENGTH, self._count, self._bytes, self.crc)
+        footer = _FOOTER.pack(_FOOTER_LENGTH, self._count, self.size_bytes, self.crc)
         pieces, self._pieces = [*self._pieces, footer, _CRC.pack(crc32(footer))], []
         self._write(pieces)
         assert self._file is not None
@@ -124,7 +124,9 @@ class SnapshotWriter:
             if self._position_changed:
                 self._file.write_at(0, [_header(*self._position)])
             self._file.sync()
-            info = SnapshotInfo(*self._position, self.crc, _path(*self._position), self._bytes, self._count)
+            info = SnapshotInfo(
+                *self._position, self.crc, _path(*self._position), self.size_bytes, self._count
+            )
             self._store.publish(self._temporary, info)
         except BaseException:
             self.abort()

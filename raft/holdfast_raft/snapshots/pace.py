@@ -4,6 +4,7 @@ A long WAL asks all groups for a snapshot at once. So they have one pace: after 
 them rest. Snapshots that are under way go first, which keeps few states frozen at a time.
 
 Invariants:
+- Only one large state is frozen at a time. Under writes, each would soon be in memory twice.
 - A group that waits gets a turn when it is first in line and a rest ends.
 - If other work prolongs a rest, the next slice is longer. So a busy loop does not starve the snapshots.
 - Where work takes no time, as in the simulator, nothing rests, and a group takes one step in each turn.
@@ -21,6 +22,7 @@ SLICE_S: Final = 0.0005
 """A rest begins with the end of the step that completes this much work."""
 CATCH_UP_S_MAX: Final = 0.02
 """The most that a slice is prolonged by."""
+LARGE_BYTES: Final = 4 << 20
 
 
 class Timers(Protocol):
@@ -42,6 +44,27 @@ class SnapshotPace:
         self.is_resting = False
         self._line: OrderedDict[int, Callable[[], None]] = OrderedDict()
         self._worked_s = 0.0  # since the last rest; negative while it catches up
+        self._large: int | None = None  # the group whose large state is frozen
+        self._after_large: dict[int, Callable[[], None]] = {}
+
+    def may_freeze(self, group: int, size_bytes: int, wake: Callable[[], None]) -> bool:
+        """Returns whether a snapshot may start. If not, `wake` is called when the group should ask again."""
+        if size_bytes < LARGE_BYTES or self._large is None:
+            return True
+        self._after_large[group] = wake
+        return False
+
+    def frozen(self, group: int, size_bytes: int) -> None:
+        """Notes the start of a snapshot."""
+        if size_bytes >= LARGE_BYTES:
+            self._large = group
+
+    def released(self, group: int) -> None:
+        """Notes the end of a snapshot, and wakes the groups that waited for it, in their order."""
+        if self._large == group:
+            waiting, self._after_large, self._large = self._after_large, {}, None
+            for wake in waiting.values():
+                wake()
 
     def wait(self, group: int, turn: Callable[[], None], *, is_under_way: bool) -> None:
         """Calls `turn` when the group may work. A group is in line only once."""

@@ -28,9 +28,9 @@ def filled(keys: int) -> State:
 
 
 def left_of(state: State) -> tuple[int, int, int]:
-    """What the state still has: buckets, events and sessions."""
+    """What the state still has: pages, events and sessions."""
     space = state._space
-    return len(space.buckets._buckets), len(space.history.events), len(state._sessions.table)
+    return len(space.pages._pages), len(space.history.events), len(state._sessions.table)
 
 
 def steps_of(state: State) -> list[tuple[int, int, int]]:

@@ -136,7 +136,8 @@ class _Job:
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
         status = None
         try:
-            theirs.leases = theirs.leases and self._mirror.can_have_leases
+            if theirs.leases or theirs.uncompressed:
+                self._mirror.drop_unknown_settings(theirs)
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
                 await self._mirror.admin.set_namespace(
@@ -278,7 +279,7 @@ def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:
     # The budget is that of one shard. With fewer shards, a promoted mirror would evict keys that fitted.
     budget_bytes = max(source.budget_bytes, source.budget_bytes * source.shards // max(mirror.shards, 1))
     wanted = {"budget_bytes": budget_bytes, "eviction": source.eviction, "strict_ttl": source.strict_ttl}
-    wanted["leases"] = source.leases
+    wanted |= {"leases": source.leases, "uncompressed": source.uncompressed}
     changes: dict[str, Any] = {
         name: value for name, value in wanted.items() if getattr(mirror, name) != value
     }

@@ -246,7 +246,7 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
     wanted.CopyFrom(pair.theirs)
     for field in ("mirror", "home", "consumers"):
         wanted.ClearField(field)
-    wanted.leases &= here.can_have_leases
+    here.drop_unknown_settings(wanted)
     request = CreateNamespaceRequest(namespace=wanted, cuts=await source.cuts())
     await here.admin.create_namespace(request, timeout_s=here.at_least(STEP_S))
     try:

@@ -10,6 +10,7 @@ from holdfast._admin.clients import admin_of, client_of, cluster_of
 from holdfast.changes import ChangePage, Consumer
 from holdfast.v1 import mirrors_pb2, placement_pb2, types_pb2
 
+COMPRESSION_LEVEL: Final = 7
 LEASES_LEVEL: Final = 5
 KIND: Final = "mirror"
 """Also the name of the job: a namespace has one source."""
@@ -88,9 +89,11 @@ class Side:
         addresses = ",".join(cluster_of(self.client).addresses)
         return f"{self.cluster_id} at {addresses}".encode()[:PEER_BYTES_MAX].decode(errors="ignore")
 
-    @property
-    def can_have_leases(self) -> bool:
-        return cluster_of(self.client).feature_level >= LEASES_LEVEL
+    def drop_unknown_settings(self, namespace: placement_pb2.Namespace) -> None:
+        """Clears the settings that need a higher feature level than this cluster has."""
+        level = cluster_of(self.client).feature_level
+        namespace.leases &= level >= LEASES_LEVEL
+        namespace.uncompressed &= level >= COMPRESSION_LEVEL
 
     async def cuts(self) -> list[bytes]:
         """Where its shards begin, but for the first."""

@@ -25,7 +25,7 @@ from holdfast.v1 import types_pb2
 from msgspec import Struct
 
 from holdfast_node import feature_levels, limits
-from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.op import INT64_MAX, Op
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target

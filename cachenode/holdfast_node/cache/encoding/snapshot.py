@@ -1,7 +1,7 @@
 """Writes a state into the chunks of a snapshot, and builds a state from them.
 
-An image keeps the dicts of buckets and sessions as they are at one moment. A bucket or session that is
-written later copies its dict first. So freezing takes time for the number of buckets, not of keys.
+An image keeps the pages and the sessions of one moment. Pages never change, and a session that is written
+later copies its records first. So freezing takes time for the number of pages, not of keys.
 
 Invariants:
 - All chunks of an image describe the same moment.
@@ -19,22 +19,29 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, starmap
 from operator import add
+from typing import cast
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.content import Content
+from holdfast_node.cache.encoding import page_chunks
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
-from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
+from holdfast_node.cache.keyspace import dictionary
+from holdfast_node.cache.keyspace.dictionary import Dictionary
+from holdfast_node.cache.keyspace.event_log import Block
 from holdfast_node.cache.keyspace.history import ClosedLine, Piece, author_of, change_of, with_author
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.mirror.mirror_state import CopiedRange, MirrorState, Progress
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.queues.change_queue import QueueAge
 from holdfast_node.cache.queues.leases import Lease, Leases
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.seal import Sealed, SealState
-from holdfast_node.cache.sessions import Applied, Session, Sessions, not_kept, value_bytes
+from holdfast_node.cache.sessions import FROZEN, OWN, Applied, Session, Sessions, not_kept, value_bytes
 from holdfast_node.limits import CHUNK_BYTES_MAX
 from holdfast_node.v1 import snapshot_pb2 as pb
 
@@ -48,6 +55,8 @@ _APPLIED_PER_CHUNK = 200
 _EVENTS_PER_CHUNK = 200
 _APPLIED_PER_STEP = 200
 _KEYS_PER_STEP = 200
+_KEYS_PER_PIECE = 800
+"""Of a backup. Each piece waits for a turn of the loop."""
 _SIZE = struct.Struct("<I")
 _Owner = tuple[int, int]
 """Of records: the id of a consumer, and the index among the `parts` of its queue."""
@@ -64,8 +73,7 @@ class CorruptImageError(ValueError):
 class Image:
     """One moment of a state. Read it once, with `chunks` or `digest_steps`, then call `release`.
 
-    Each bucket is released as soon as it has been read. Buckets that were written since have copied their
-    dict, and freeing a million keys of old dicts at the end stopped the event loop for 30 ms.
+    Each page is released as soon as it has been read, because the state may have replaced it.
     """
 
     def __init__(self, space: Content, sessions: Sessions, seal_state: SealState, alive: list[Image]) -> None:
@@ -80,8 +88,8 @@ class Image:
         self.oldest_revision = space.history.oldest_revision
         self.ancestors = space.history.groups
         self._closed = [line.facts() for line in space.history.closed]
-        self.key_count = space.buckets.key_count
-        self.byte_count = space.buckets.byte_count
+        self.key_count = space.pages.key_count
+        self.byte_count = space.pages.byte_count
         self._mirrored = space.mirrored
         self._queues = [
             (queue.copied, queue.copy_revision, queue.first_revision, queue.replaced_revision, queue.age)
@@ -92,17 +100,14 @@ class Image:
         self._later_firsts = [queue.later_firsts for queue in space.queues.values()]
         self._has_lost_more = space.lost.is_incomplete
         beside_keys = {_LOST: space.lost.keys, _TOMBSTONES: space.tombstones}
-        held = {_KEYS: space.buckets} | {owner: part for owner, part in beside_keys.items() if part.key_count}
+        held = {_KEYS: space.pages} | {owner: part for owner, part in beside_keys.items() if part.key_count}
         for number, queue in space.queues.items():
             # Below feature level 5 the digest must not name the parts that came with it.
             held |= {
                 (number, at): part for at, part in enumerate(queue.parts) if at < _MARKS or part.key_count
             }
-        self._buckets = [bucket for buckets in held.values() for bucket in buckets.buckets_from()]
-        self._owners = [owner for owner, buckets in held.items() for _ in buckets.buckets_from()]
-        self._records = [bucket.records for bucket in self._buckets]
-        for bucket in self._buckets:
-            bucket.shared = bucket.shared or FROZEN
+        self._pages = {owner: pages.image() for owner, pages in held.items()}
+        self._sources = [(pages, pages.replaced_bytes, pages.stored_bytes) for pages in held.values()]
         self._sessions = [sessions.table[name] for name in sorted(sessions.table)]
         self._applied = [
             (session.session_id, session.mark, session.until, session.applied) for session in self._sessions
@@ -114,6 +119,11 @@ class Image:
         self._events = space.history.pieces()
         self._event_count = 0
 
+    @property
+    def pinned_bytes(self) -> int:
+        """An upper bound for the size of the replaced pages that this image still holds."""
+        return sum(min(size, pages.replaced_bytes - before) for pages, before, size in self._sources)
+
     def release(self) -> None:
         """Ends the freeze. Idempotent."""
         if self not in self._alive:
@@ -121,23 +131,24 @@ class Image:
         self._alive.remove(self)
         if not self._alive:
             # Dicts that are shared with another state stay marked, because it may read them for ever.
-            for bucket in self._buckets:
-                bucket.shared = OWN if bucket.shared == FROZEN else bucket.shared
             for session in self._sessions:
                 session.shared = OWN if session.shared == FROZEN else session.shared
-        self._buckets, self._records, self._sessions, self._applied, self._events = [], [], [], [], []
+        self._pages, self._sessions, self._applied, self._events, self._sources = {}, [], [], [], []
 
-    def _buckets_read(self) -> Iterator[tuple[_Owner, dict[bytes, bytes]]]:
-        """The owner and the records of each bucket.
-
-        A bucket is released when the next one is requested. Later writes need not copy it.
-        """
-        records = self._records
-        for at, bucket in enumerate(self._buckets):
-            yield self._owners[at], records[at]
-            records[at] = {}
-            if bucket.shared == FROZEN and self._alive == [self]:
-                bucket.shared = OWN
+    def _pages_read(self, keys_max: int = _KEYS_PER_STEP) -> Iterator[tuple[_Owner, dict[bytes, bytes]]]:
+        """Yields the records of a few pages at a time, with their owner, and releases those pages."""
+        for owner in list(self._pages):
+            pages = self._pages.pop(owner)[1][::-1]
+            while pages:
+                records, size = dict[bytes, bytes](), 0
+                while (
+                    pages
+                    and len(records) < keys_max
+                    and (not size or size + pages[-1].counted_bytes <= CHUNK_BYTES_MAX)
+                ):
+                    size += pages[-1].counted_bytes
+                    records.update(pages.pop().items())
+                yield owner, records
 
     def chunks(self) -> Iterator[bytes]:
         """The state in pieces of at most about 256 KiB. A single larger value exceeds that."""
@@ -160,14 +171,21 @@ class Image:
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
         """Instead of `chunks`: only the keys and their records, in order and in pieces of the same size."""
         self._events = []
-        for owner, records in self._buckets_read():
+        for owner, records in self._pages_read(_KEYS_PER_PIECE):
             if owner == _KEYS:
                 yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
-        for owner, records in self._buckets_read():
-            yield from _record_chunks(records, owner)
+        if self.level >= feature_levels.PAGES_LEVEL:
+            numbers: dict[Dictionary | None, int] = {}
+            for owner in list(self._pages):
+                starts, pages = self._pages.pop(owner)
+                starts, pages = starts[::-1], pages[::-1]
+                yield from page_chunks.chunks_of(starts, pages, _no_records(*owner), numbers)
+        else:
+            for owner, records in self._pages_read():
+                yield from _record_chunks(records, owner)
         yield from self._session_chunks()
         yield from self._event_chunks()
 
@@ -233,8 +251,8 @@ class Image:
         self._event_count = 0
         own, *closed = self._events or [[]]
         for number, pieces in (*enumerate(closed, 1), (0, own)):
-            for chunk in _event_chunks(number, pieces):
-                self._event_count += len(chunk.events.events)
+            for chunk in _event_chunks(number, pieces, self.level):
+                self._event_count += len(chunk.events.events) + chunk.events.block.count
                 yield chunk
 
     def digest_steps(self) -> Iterator[str]:
@@ -244,7 +262,7 @@ class Image:
         history it covers only where each line starts; the events follow from the log and the bounds.
         """
         digest, before = self._head_digest(), _KEYS
-        for owner, records in self._buckets_read():
+        for owner, records in self._pages_read():
             if owner != before:
                 digest.update(b"queue %d %d" % (before := owner))
             for part in _digest_parts(records):
@@ -289,7 +307,7 @@ class Image:
 
 
 def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
-    """The keys and records of a bucket in order. A single value may exceed CHUNK_BYTES_MAX."""
+    """The keys and records of a page in order. A single value may exceed CHUNK_BYTES_MAX."""
     parts: list[bytes] = []
     size = 0
     for count, key in enumerate(sorted(records), 1):
@@ -314,7 +332,7 @@ def _no_records(consumer: int, at: int) -> pb.Records:
 
 
 def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
-    """The keys of one bucket; several chunks if the values are large."""
+    """The keys of one page; several chunks if the values are large."""
     keys = sorted(records)
     values = list(map(records.__getitem__, keys))
     sizes = map(add, map(len, keys), map(len, values))
@@ -330,17 +348,26 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
         start = end
 
 
-def _event_chunks(line: int, pieces: list[Piece]) -> Iterator[pb.Chunk]:
+def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chunk]:
     """The events of one line. They are removed from `pieces`.
 
     A chunk may be empty if many events in a row belong to other keys.
     """
     part, size, looked = pb.Events(line=line), 0, 0
     for piece in pieces:
-        events = piece.events
-        events.reverse()
-        while events:  # frees each event after it was read
-            event = events.pop()
+        keeps_blocks = level >= feature_levels.PAGES_LEVEL and piece.keys == EVERYWHERE
+        while piece.events:  # frees each event after it was read
+            if keeps_blocks and (block := piece.events.pop_compressed()):
+                if part.events:
+                    yield pb.Chunk(events=part)
+                    part, size, looked = pb.Events(line=line), 0, 0
+                data = cast("bytes", block.content)
+                stored = pb.EventBlock(
+                    data=data, count=block.count, counted_bytes=block.counted_bytes, revision=block.revision
+                )
+                yield pb.Chunk(events=pb.Events(line=line, block=stored))
+                continue
+            event = piece.events.oldest().popleft()
             kind, key, revision, record, previous, count = event[:6]
             if looked >= _EVENTS_PER_CHUNK or (part.events and size + count > CHUNK_BYTES_MAX):
                 yield pb.Chunk(events=part)
@@ -393,11 +420,10 @@ def _outcome_of(message: pb.Outcome) -> OpResult:
     )
 
 
-def _shared(record: bytes, held: bytes | None) -> bytes:
-    """The record; if it equals `held`, that same object."""
+def _checked(record: bytes) -> bytes:
     if len(record) < HEADER_BYTES:
         raise ValueError("a record has no header")
-    return held if held is not None and held == record else record
+    return record
 
 
 class Builder:
@@ -410,16 +436,16 @@ class Builder:
         # The line of the latest events. Closed lines come first, then the own one.
         self._line = 0
         self._seal = hashlib.sha256()
+        self._dictionaries: list[Dictionary | None] = [None]
         self._has_head = False
         self._is_done = False
-        # The record after the latest event of each key.
-        self._latest: dict[bytes, bytes] = {}
+        self._revision = 0  # of the latest event of that line
 
     def feed(self, chunk: bytes) -> None:
         """Adds the next chunk. Raises CorruptImageError."""
         try:
             self._take(pb.Chunk.FromString(chunk))
-        except (WireError, ValueError, struct.error) as problem:
+        except (WireError, ValueError, LookupError, struct.error) as problem:
             raise CorruptImageError(f"snapshot chunk refused: {problem}") from problem
         self._seal.update(_SIZE.pack(len(chunk)))
         self._seal.update(chunk)
@@ -439,6 +465,8 @@ class Builder:
             self._take_head(message.head)
         elif part == "records":
             self._take_records(message.records)
+        elif part == "dictionary":
+            self._dictionaries.append(dictionary.load(message.dictionary))
         elif part == "sessions":
             self._take_sessions(message.sessions)
         elif part == "events":
@@ -501,26 +529,22 @@ class Builder:
         self._has_head = True
 
     def _take_records(self, part: pb.Records) -> None:
-        keys, records = list(part.keys), list(part.records)
-        if any(len(record) < HEADER_BYTES for record in records):
-            raise ValueError("a record has no header")
-        if part.tombstones:
-            self.space.tombstones.append(keys, records)
-        elif not part.consumer:
-            (self.space.lost.keys if part.discarded else self.space.buckets).append(keys, records)
-        elif (queue := self.space.queues.get(part.consumer)) is not None:
-            at = (
-                _REFUSED
-                if part.refused
-                else _MARKS
-                if part.marks
-                else _DISCARDED
-                if part.discarded
-                else _QUEUED
-            )
-            queue.parts[at].append(keys, records)
+        if stored := part.pages[:]:
+            pages = [page_chunks.page_in(each, self._dictionaries) for each in stored]
+            self._owner_of(part).extend([each.start for each in stored], pages)
         else:
+            self._owner_of(part).append(part.keys[:], list(map(_checked, part.records)))
+
+    def _owner_of(self, part: pb.Records) -> Pages:
+        if part.tombstones:
+            return self.space.tombstones
+        if not part.consumer:
+            return self.space.lost.keys if part.discarded else self.space.pages
+        if (queue := self.space.queues.get(part.consumer)) is None:
             raise ValueError("records belong to a consumer that does not exist")
+        if part.refused:
+            return queue.refused
+        return queue.marks if part.marks else queue.discarded if part.discarded else queue.records
 
     def _take_sessions(self, part: pb.Sessions) -> None:
         for message in part.sessions:
@@ -534,26 +558,25 @@ class Builder:
                 )
 
     def _take_events(self, part: pb.Events) -> None:
-        # As in a live state, events share record objects with the buckets and with each other. Otherwise a
-        # restored state would take twice the memory.
-        present, latest = self.space.buckets.get, self._latest.get
         history = self.space.history
         if part.line > len(history.closed):
             raise ValueError("events belong to a line that does not exist")
         position = part.line or len(history.closed) + 1
         if position < self._line:
             raise ValueError("lines of events are not in order")
-        self._line = position
+        if position > self._line:
+            self._line, self._revision = position, 0
         closed = history.closed[part.line - 1] if part.line else None
         line = closed if closed is not None else history
+        if (block := part.block).count:
+            history.add_block(closed, Block(block.data, block.count, block.counted_bytes, block.revision))
         for event in part.events:
             key = event.key
-            record = _shared(event.record, present(key)) if event.HasField("record") else None
-            previous = _shared(event.previous, latest(key)) if event.HasField("previous") else None
-            if record is not None:
-                self._latest[key] = record
-            if event.revision < (line.events[-1][2] if line.events else line.oldest_revision + 1):
+            record = _checked(event.record) if event.HasField("record") else None
+            previous = _checked(event.previous) if event.HasField("previous") else None
+            if event.revision < (self._revision or line.oldest_revision + 1):
                 raise ValueError("events are not in order")
+            self._revision = event.revision
             change = change_of(event.kind, key, event.revision, record, previous)
             if event.author:
                 change = with_author(change, (event.author, event.stamp_ms))
@@ -561,14 +584,14 @@ class Builder:
                 history.add(change)
             else:
                 history.add_to_closed(closed, change)
+        line.events.pack()
 
     def _take_tail(self, tail: pb.Tail) -> None:
-        buckets, sessions = self.space.buckets, self.sessions
+        pages, sessions = self.space.pages, self.sessions
         events = self.space.history.event_count
-        seen = (buckets.key_count, buckets.byte_count, len(sessions.table), sessions.record_count, events)
+        seen = (pages.key_count, pages.byte_count, len(sessions.table), sessions.record_count, events)
         if seen != (tail.keys, tail.bytes, tail.sessions, tail.applied, tail.events):
             raise ValueError(f"counts differ: the chunks hold {seen}")
         if tail.sha256 != self._seal.digest():
             raise ValueError("the digest over the chunks differs")
-        self._latest.clear()
         self._is_done = True

@@ -1,1 +1,1 @@
-"""What a shard keeps: records in buckets, deadlines, the history of changes, and which keys are evicted."""
+"""What a shard keeps: records in pages, deadlines, the history of changes, and which keys are evicted."""

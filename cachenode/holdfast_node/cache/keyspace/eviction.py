@@ -43,9 +43,9 @@ def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[b
     `written` is what the written keys will count for; `spared` are these keys, which are not evicted. Returns
     the refusal if the write is not possible; then nothing was evicted.
     """
-    policy, buckets = space.policy, space.buckets
-    lacks_bytes = growth.bytes > 0 and buckets.byte_count + growth.bytes > policy.budget_bytes
-    lacks_keys = growth.keys > 0 < policy.limit.keys and buckets.key_count + growth.keys > policy.slice.keys
+    policy, pages = space.policy, space.pages
+    lacks_bytes = growth.bytes > 0 and pages.byte_count + growth.bytes > policy.budget_bytes
+    lacks_keys = growth.keys > 0 < policy.limit.keys and pages.key_count + growth.keys > policy.slice.keys
     refusal = None
     if lacks_keys:
         refusal = _refusal_by_limit(space, KEYS, written.keys)
@@ -73,7 +73,7 @@ def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
             int(Reason.OUT_OF_SPACE),
             message=f"a write of {written_bytes} bytes is larger than the budget of {budget} bytes",
         )
-    return _BEHIND if space.buckets.byte_count > budget + budget // BUDGET_OVERSHOOT else None
+    return _BEHIND if space.pages.byte_count > budget + budget // BUDGET_OVERSHOOT else None
 
 
 def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
@@ -109,21 +109,21 @@ def evict_named(space: Keyspace, keys: Iterable[bytes]) -> None:
         return
     revision = space.revision + 1
     for key in keys:
-        if (record := space.buckets.get(key)) is not None:
+        if (record := space.pages.get(key)) is not None:
             space.evict(key, revision, record)
             space.revision = revision
 
 
 def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
     """Raises the recency of keys that were read. Takes no revision, because clients see no change."""
-    buckets = space.buckets
+    pages = space.pages
     for key in keys:
         if space.visits_left <= 0:
             return
-        record = buckets.get(key)
+        record = pages.get(key)
         if record is not None and record[0] < RECENCY_MAX:
             space.visits_left -= 1 + len(record) // _LOOK_BYTES
-            buckets.set(key, bytes((record[0] + 1,)) + record[1:])
+            pages.set(key, bytes((record[0] + 1,)) + record[1:])
 
 
 def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> int:
@@ -131,10 +131,10 @@ def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[
 
     Returns how many.
     """
-    buckets = space.buckets
+    pages = space.pages
     before = space.evicts_left
     while space.over_budget(*growth) and space.evicts_left > 0 and space.visits_left > 0:
-        keys = buckets.keys_from(space.hand)
+        keys = pages.keys_from(space.hand)
         if not keys:
             if not space.hand:
                 break
@@ -142,12 +142,12 @@ def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[
             space.hand = b""
             continue
         for key in keys:
-            record = buckets.get(key)
+            record = pages.get(key)
             assert record is not None, "keys_from returned a key that is not there"
             space.visits_left -= 1 + len(record) // _LOOK_BYTES
             if key not in spared:
                 if record[0]:
-                    buckets.set(key, bytes((record[0] - 1,)) + record[1:])
+                    pages.set(key, bytes((record[0] - 1,)) + record[1:])
                 else:
                     space.evict(key, revision, record)
             space.hand = key + b"\0"

@@ -1,7 +1,6 @@
 """The latest changes of a shard, kept in order for watchers.
 
-An event refers to the records before and after the change. They are the objects that the buckets hold, not
-copies.
+An event has the records before and after the change. event_log.py stores the events.
 
 A *line* is a sequence of revisions. After a split or move the target continues the revisions of its source,
 so its own line may have started in an ancestor. A merge ends the lines of its sources and starts a new one.
@@ -29,9 +28,8 @@ The watches themselves are in shard/watch_hub.py.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from heapq import heapify, heappop, heapreplace
+from heapq import heapify, heappop, heapreplace, merge
 from itertools import pairwise
 from operator import attrgetter
 from typing import NamedTuple
@@ -40,7 +38,8 @@ from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast.units import EVERYWHERE
 
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.event_log import Block, Change, EventLog
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.feature_levels import REJOINED_LEVEL
 from holdfast_node.limits import EVENT_OVERHEAD_BYTES, HISTORY_TRIM_MAX, LINEAGE_GROUPS_MAX, SIFTED_AN_ENTRY
 
@@ -49,17 +48,12 @@ PUT, DELETED, EXPIRED, EVICTED = map(
     int, (EventKind.PUT, EventKind.DELETED, EventKind.EXPIRED, EventKind.EVICTED)
 )
 TOUCHED = int(EventKind.TOUCHED)
-# An event in the history: the fields of history.Event, then its size as counted against history_bytes. It is
-# a plain tuple because the garbage collector stops tracking those. It tracks named tuples for ever, and there
-# may be a million. The size is stored because computing it again from the three objects takes three times as
-# long as everything else. If the author is kept, it follows with the entry's stamp.
-Change = tuple[int, bytes, int, bytes | None, bytes | None, int, *tuple[tuple[str, int], ...]]
 
 
 class Piece(NamedTuple):
     """Some events of a line. Only those of `keys` count."""
 
-    events: list[Change]
+    events: EventLog
     keys: KeyRange = EVERYWHERE
 
 
@@ -68,29 +62,26 @@ class Inherited:
 
     __slots__ = ("_keys", "kept", "kept_bytes", "rest")
 
-    def __init__(self, events: deque[Change], keys: KeyRange) -> None:
+    def __init__(self, events: EventLog, keys: KeyRange) -> None:
         """events: owned by this object from now on. keys: the range of the new shard."""
         self._keys = keys
         self.rest = events
-        self.kept: list[Change] = []
+        self.kept = EventLog()
         self.kept_bytes = 0
 
     def sift(self, count: int) -> int:
         """Filters up to `count` events. Returns the part of `count` that is left over."""
         look = min(count, len(self.rest))
-        events = [self.rest.popleft() for _ in range(look)]
+        events = [self.rest.oldest().popleft() for _ in range(look)]
         found = [event for event in events if event[1] in self._keys]
-        self.kept += found
+        self.kept.newest += found
+        self.kept.pack()
         self.kept_bytes += sum([event[5] for event in found])
         return count - look
 
-    def __reversed__(self) -> Iterator[Change]:
-        yield from (event for event in reversed(self.rest) if event[1] in self._keys)
-        yield from reversed(self.kept)
-
     def pieces(self) -> list[Piece]:
         """The events at this moment."""
-        return [Piece(self.kept.copy()), Piece(list(self.rest), self._keys)]
+        return [Piece(self.kept.copy()), Piece(self.rest.copy(), self._keys)]
 
     def __repr__(self) -> str:
         return f"<Inherited {len(self.kept)} kept, {len(self.rest)} to sift>"
@@ -162,13 +153,13 @@ class RemainingEvents(NamedTuple):
 
     Attributes:
         group: the group that the points of these events name.
-        events: the later events of the line.
+        events: the later events of the line. Read them once, before the history changes.
         revision: the last revision of the line.
         then: the point (group, revision) at which the watch continues. Its events are newer than all these.
     """
 
     group: int
-    events: list[Event]
+    events: Iterable[Event]
     revision: int
     then: tuple[int, int]
 
@@ -183,14 +174,14 @@ class ClosedLine:
 
     def __init__(
         self, groups: tuple[int, ...], oldest_revision: int, revision: int, next_line: int, at: int,
-        events: Iterable[Change] = (), byte_count: int = 0,
+        events: EventLog | None = None, byte_count: int = 0,
     ) -> None:  # fmt: skip
         self.groups = groups
         self.oldest_revision = oldest_revision
         self.revision = revision
         self.next = next_line
         self.at = at
-        self.events = deque(events)
+        self.events = EventLog() if events is None else events.copy()
         self.inherited: Inherited | None = None
         self.byte_count = byte_count
 
@@ -211,7 +202,7 @@ class History:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.events: deque[Change] = deque()
+        self.events = EventLog()
         self.inherited: Inherited | None = None
         # The number of entries that still filter inherited events. Until it is 0, nothing is trimmed.
         self.sift_entries = 0
@@ -237,12 +228,12 @@ class History:
 
     def add(self, event: Change) -> None:
         """Adds the newest event."""
-        self.events.append(event)
+        self.events.newest.append(event)
         self.byte_count += event[5]
 
     def sign(self, first: int, author: tuple[str, int]) -> None:
         """Adds the author to the events from position `first` on, except to expiries and evictions."""
-        for event in reversed([self.events.pop() for _ in range(first, len(self.events))]):
+        for event in reversed([self.events.newest.pop() for _ in range(first, len(self.events))]):
             self.byte_count -= event[5]
             self.add(event if event[0] in (EXPIRED, EVICTED) else with_author(event, author))
 
@@ -254,10 +245,18 @@ class History:
 
     def add_to_closed(self, line: ClosedLine, event: Change) -> None:
         """Adds the newest event of a closed line."""
-        line.events.append(event)
+        line.events.newest.append(event)
         line.byte_count += event[5]
         self.closed_events += 1
         self.byte_count += event[5]
+
+    def add_block(self, closed: ClosedLine | None, block: Block) -> None:
+        """Adds the newest events of a closed line, or of the own one."""
+        (closed or self).events.add_block(block)
+        self.byte_count += block.counted_bytes
+        if closed is not None:
+            closed.byte_count += block.counted_bytes
+            self.closed_events += block.count
 
     def sift(self) -> None:
         """Filters the next piece of the inherited events. Called once for each entry."""
@@ -281,11 +280,12 @@ class History:
         if inherited is None or inherited.rest:
             return
         line.inherited = None
-        line.events.extendleft(reversed(inherited.kept))
         self.byte_count += inherited.kept_bytes
         if line is not self:
             line.byte_count += inherited.kept_bytes
             self.closed_events += len(inherited.kept)
+        inherited.kept.extend(line.events)
+        line.events = inherited.kept
 
     def _lines(self) -> Iterator[ClosedLine | History]:
         yield from self.closed
@@ -311,14 +311,14 @@ class History:
 
         Line by line, one part of a split would lose its latest events while the other keeps much older ones.
         """
-        firsts = [(line.events[0][2], at) for at, line in enumerate(self.closed) if line.events]
+        firsts = [(line.events.oldest()[0][2], at) for at, line in enumerate(self.closed) if line.events]
         heapify(firsts)
         while firsts and left > 0 and (self.byte_count > bytes_max or self.closed_events > events_max):
             at = firsts[0][1]
             line = self.closed[at]
             left -= self._trim(line, 1, events_max, bytes_max)
             if line.events:
-                heapreplace(firsts, (line.events[0][2], at))
+                heapreplace(firsts, (line.events.oldest()[0][2], at))
             else:
                 heappop(firsts)
         return left
@@ -331,8 +331,10 @@ class History:
         held = size = self.byte_count
         # Every write is dropped here once, so the loop uses only local names.
         count, least, most, revision = before, before - left, events_max - others, -1
-        while count and (((size > bytes_max or count > most) and count > least) or events[0][2] == revision):
-            event = events.popleft()
+        oldest = events.oldest()
+        while count and (((size > bytes_max or count > most) and count > least) or oldest[0][2] == revision):
+            event = oldest.popleft()
+            oldest = oldest or events.oldest()
             revision = event[2]
             size -= event[5]
             count -= 1
@@ -343,10 +345,10 @@ class History:
             line.byte_count -= held - self.byte_count
         return before - len(events)
 
-    def after(self, revision: int) -> list[Event]:
+    def after(self, revision: int) -> Iterator[Event]:
         """All events of the own line after `revision`, in order. Raises CompactedError if some are gone.
 
-        Takes time for the number of events that it returns.
+        Read them before the history changes.
         """
         if revision < self.oldest_revision:
             raise CompactedError(self.oldest_revision)
@@ -368,8 +370,7 @@ class History:
             return RemainingEvents(
                 last.groups[-1], _after(last, revision), last.revision, (own_group, last.at)
             )
-        events = [event for line in lines for event in _after(line, revision)]
-        events.sort(key=attrgetter("revision"))
+        events = merge(*(_after(line, revision) for line in lines), key=attrgetter("revision"))
         return RemainingEvents(group, events, last.at, (own_group, last.at))
 
     def _lines_of(self, group: int) -> list[ClosedLine]:
@@ -399,12 +400,9 @@ class History:
         Returns the part of `count` that is left over.
         """
         for line in self._lines():
-            rest = line.inherited.rest if line.inherited is not None else deque[Change]()
-            for events in (line.events, rest):
-                gone = min(count, len(events))
-                for _ in range(gone):
-                    events.popleft()
-                count -= gone
+            count = line.events.free(count)
+            if line.inherited is not None:
+                count = line.inherited.rest.free(count)
         return count
 
     # ---- hand-over ------------------------------------------------------------------------------------
@@ -492,22 +490,12 @@ class History:
                 self.add_closed(line)
 
 
-def _newest_first(line: ClosedLine | History) -> Iterator[Change]:
-    yield from reversed(line.events)
-    if line.inherited is not None:
-        yield from reversed(line.inherited)
-
-
-def _after(line: ClosedLine | History, revision: int) -> list[Event]:
-    found = []
-    for event in _newest_first(line):
-        if event[2] <= revision:
-            break
-        found.append(event_of(event))
-    found.reverse()
-    return found
+def _after(line: ClosedLine | History, revision: int) -> Iterator[Event]:
+    for piece in () if line.inherited is None else line.inherited.pieces():
+        yield from (event_of(change) for change in piece.events.after(revision) if change[1] in piece.keys)
+    yield from map(event_of, line.events.after(revision))
 
 
 def _pieces(line: ClosedLine | History) -> list[Piece]:
     found = [] if line.inherited is None else line.inherited.pieces()
-    return [*found, Piece(list(line.events))]
+    return [*found, Piece(line.events.copy())]

@@ -15,9 +15,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.event_log import Change
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, Change, History
+from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History
+from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.limits import EVENT_OVERHEAD_BYTES, EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
@@ -30,8 +31,19 @@ class Keyspace:
     """Records, deadlines and history of one shard."""
 
     __slots__ = (
-        "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history", "level",
-        "new_events", "policy", "revision", "stamp_ms", "tombstones", "visits_left",
+        "evicted_total",
+        "evicts_left",
+        "expired_total",
+        "hand",
+        "history",
+        "level",
+        "new_events",
+        "pages",
+        "policy",
+        "revision",
+        "stamp_ms",
+        "tombstones",
+        "visits_left",
     )  # fmt: skip
 
     def __init__(self, policy: Policy) -> None:
@@ -41,8 +53,8 @@ class Keyspace:
         self.stamp_ms = 0
         # Eviction continues with the first key at or after this one.
         self.hand = b""
-        self.buckets = Buckets()
-        self.tombstones = Buckets()  # see tombstones.py
+        self.pages = Pages()
+        self.tombstones = Pages()  # see tombstones.py
         self.history = History()
         # Events since State.take_events was last called; None: there are no watchers.
         self.new_events: list[Change] | None = None
@@ -56,11 +68,11 @@ class Keyspace:
     @property
     def deadlines(self) -> Deadlines:
         """The keys by deadline."""
-        return self.buckets.deadlines
+        return self.pages.deadlines
 
     def live(self, key: bytes) -> bytes | None:
         """The key's record. A key whose deadline has passed is expired first."""
-        record = self.buckets.get(key)
+        record = self.pages.get(key)
         if record is not None:
             deadline_ms = _deadline_of(record, _DEADLINE_AT)[0]
             if deadline_ms and deadline_ms <= self.stamp_ms:
@@ -80,16 +92,13 @@ class Keyspace:
 
         previous: the key's present record.
         """
-        if record is None:
-            self.buckets.remove(key)
-        else:
-            self.buckets.set(key, record)
-            if previous is None and self.tombstones.key_count:
-                self.tombstones.remove(key)
+        self.pages.set(key, record)
+        if previous is None and record is not None and self.tombstones.key_count:
+            self.tombstones.remove(key)
         # As `change_of` and `History.add`, which would be two more calls for every write on every replica.
         size = EVENT_OVERHEAD_BYTES + len(key) + len(record or b"") + len(previous or b"")
         event = kind, key, revision, record, previous, size
-        self.history.events.append(event)
+        self.history.events.newest.append(event)
         self.history.byte_count += size
         if self.new_events is not None:
             self.new_events.append(event)
@@ -98,7 +107,7 @@ class Keyspace:
         """Removes keys as expired, in one revision. There must be at least one, and all must exist."""
         self.revision = revision = self.revision + 1
         for key in keys:
-            self.change(EXPIRED, key, revision, None, self.buckets.get(key))
+            self.change(EXPIRED, key, revision, None, self.pages.get(key))
             self.expired_total += 1
 
     def evict(self, key: bytes, revision: int, record: bytes) -> None:
@@ -109,13 +118,13 @@ class Keyspace:
 
     def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
         """Whether the keys, and so much more, exceed the budget or the slice of a limit on keys."""
-        buckets, policy = self.buckets, self.policy
-        return buckets.byte_count + more_bytes > policy.budget_bytes or (
-            policy.limit.keys > 0 and buckets.key_count + more_keys > policy.slice.keys
+        pages, policy = self.pages, self.policy
+        return pages.byte_count + more_bytes > policy.budget_bytes or (
+            policy.limit.keys > 0 and pages.key_count + more_keys > policy.slice.keys
         )
 
     def used(self) -> Size:
-        return Size(self.buckets.byte_count, self.buckets.key_count)
+        return Size(self.pages.byte_count, self.pages.key_count)
 
     def granted(self) -> Size:
         """The slice of each limit; without a limit, the usage."""

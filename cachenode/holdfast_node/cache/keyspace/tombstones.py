@@ -12,14 +12,14 @@ from __future__ import annotations
 from typing import Final
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import HEADER
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER
 
 DROPPED_MAX: Final = 16
 """For each new tombstone. After a merge, the excess goes in several steps."""
 
 
-def add(tombstones: Buckets, key: bytes, stamp_ms: int) -> None:
+def add(tombstones: Pages, key: bytes, stamp_ms: int) -> None:
     """Records a deletion. Its time takes the place of a deadline, which orders tombstones by age."""
     tombstones.set(key, HEADER.pack(0, 0, stamp_ms or 1))
     for _ in range(DROPPED_MAX):

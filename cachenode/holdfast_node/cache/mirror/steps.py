@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from dataclasses import replace
-from itertools import islice, pairwise
+from itertools import pairwise
 from operator import attrgetter
 from typing import Final
 
@@ -24,9 +24,9 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError, checked_value, key_problem
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, counted_bytes
 from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
 from holdfast_node.cache.keyspace.history import DELETED, EVICTED, EXPIRED, PUT
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, counted_bytes, renumbered
 from holdfast_node.cache.mirror.mirror_state import MirroredKeyspace, Progress
 from holdfast_node.cache.op import REMOVAL, MirroredChange, MirrorStep, Op
 from holdfast_node.cache.policy import Mirror, Role
@@ -114,7 +114,7 @@ def note_removals(space: MirroredKeyspace, op: Op) -> None:
 def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
     found, least = result.range, space.mirrored.least(span)
     found.places.start, found.places.end = span
-    found.keys = space.buckets.key_count
+    found.keys = space.pages.key_count
     if least is not None:
         found.is_copied, found.complete_ms = True, least.complete_ms
         found.age_ms = max(0, space.stamp_ms - least.asked_ms)
@@ -126,20 +126,19 @@ def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResu
     result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
 
 
-def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[tuple[bytes, bytes]], bytes]:
-    """As many records as one step may visit, and the key after them; b'': there is none."""
-    held = list(islice(space.buckets.items(*span), limits.DELETE_VISITS_MAX + 1))
-    return held, held.pop()[0] if len(held) > limits.DELETE_VISITS_MAX else b""
+def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[bytes], bytes]:
+    """As many keys as one step may visit, and the key after them; b'': there is none."""
+    held = space.pages.first_keys(*span, limits.DELETE_VISITS_MAX + 1)
+    return held, held.pop() if len(held) > limits.DELETE_VISITS_MAX else b""
 
 
 def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
     """Makes no events: the history starts again when the promotion ends."""
     # A source that is reopened keeps the revisions of its keys: its queues and watches continue.
     held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
-    for key, record in held:
-        recency, before, deadline_ms = HEADER.unpack_from(record)
-        if before < revision:
-            space.buckets.set(key, HEADER.pack(recency, revision, deadline_ms) + record[HEADER_BYTES:])
+    for key in held:
+        if (record := space.pages.get(key)) and HEADER.unpack_from(record)[1] < revision:
+            space.pages.set(key, renumbered(record, revision))
     space.revision = max(space.revision, revision)
     if space.policy.mirror.role == Role.PROMOTING and space.level >= PROMOTED_REVISION_LEVEL:
         space.mirrored = replace(space.mirrored, promoted_revision=space.revision)
@@ -157,7 +156,7 @@ def _page(
         held, result.next = _held(space, span)
         span = KeyRange(span.start, result.next or span.end)
         named = set(map(_KEY, changes))
-        surplus = (MirroredChange(DELETED, key, b"", 0) for key, _ in held if key not in named)
+        surplus = (MirroredChange(DELETED, key, b"", 0) for key in held if key not in named)
         changes = tuple(sorted((*changes, *surplus), key=_KEY))
     differences = _differences(space, span, step.revision, changes)
     replaced = [
@@ -204,7 +203,7 @@ def _differences(
             continue
         high = bisect_left(changes, part.end, key=_KEY) if part.end else len(changes)
         for kind, key, value, ttl_ms in changes[bisect_left(changes, part.start, key=_KEY) : high]:
-            new, old = None, space.buckets.get(key)
+            new, old = None, space.pages.get(key)
             if kind == PUT:
                 new = HEADER.pack(RECENCY_NEW, space.revision + 1, ttl_ms and space.stamp_ms + ttl_ms) + value
             if _content(new) != _content(old):

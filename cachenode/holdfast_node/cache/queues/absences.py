@@ -107,7 +107,7 @@ def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> l
         if _needs_absence(step) and step.key not in written:
             keys.append(step.key)
         written.add(step.key)
-    compares, record_of = op.txn.compares if op.txn else (), space.buckets.get
+    compares, record_of = op.txn.compares if op.txn else (), space.pages.get
     unknown = [each for each in compares if each.revision <= 0 and record_of(each.key) is None]
     if all(operations.holds(each, record_of(each.key)) for each in compares if each not in unknown):
         keys += [each.key for each in unknown]

@@ -1,13 +1,13 @@
 """The changes that a shard keeps for one consumer, until the consumer confirms them.
 
-A queue has the latest change of each key, as a record in buckets of its own. So it is frozen, cut and joined
+A queue has the latest change of each key, as a record in pages of its own. So it is frozen, cut and joined
 as the keys are. A written key shares its record with the keyspace. Other records have their kind where the
 recency is.
 
 A queue also knows which ranges the consumer has copied. A page of any other range has all keys that exist
 there. So the first copy needs no second mechanism, and no change can fall between it and the queue.
 
-A change that the consumer has refused is set aside, in further buckets. It takes a revision of its own
+A change that the consumer has refused is set aside, in further pages. It takes a revision of its own
 there, so no earlier page can confirm it.
 
 Invariants:
@@ -36,10 +36,11 @@ from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
-from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED, Change
+from holdfast_node.cache.keyspace.event_log import Change
+from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.leases import Leases
 from holdfast_node.cache.queues.lost import LostWrites
@@ -79,7 +80,7 @@ class QueueAge(NamedTuple):
     round_revision: int = 0
     reached: bytes = b""
 
-    def after(self, records: Buckets, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
+    def after(self, records: Pages, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
         """The age after a page was confirmed. records: those left. now: the shard's stamp and revision."""
         waiting = records.first_key(self.reached)
         if waiting is not None and waiting in span and page_revision >= self.round_revision:
@@ -135,8 +136,8 @@ class ChangeQueue:
     def __init__(self, consumer: Consumer, revision: int) -> None:
         self.consumer = consumer
         self.bytes_max = consumer.bytes_max
-        self.records, self.refused = Buckets(), Buckets()
-        self.marks, self.discarded, self.leases = Buckets(), Buckets(), Leases()
+        self.records, self.refused = Pages(), Pages()
+        self.marks, self.discarded, self.leases = Pages(), Pages(), Leases()
         self.copied: tuple[KeyRange, ...] = () if consumer.copies else (EVERYWHERE,)
         self.copy_revision = self.first_revision = revision
         self.later_firsts: tuple[tuple[KeyRange, int], ...] = ()
@@ -154,7 +155,7 @@ class ChangeQueue:
         return self.records.byte_count + self.refused.byte_count + self.marks.byte_count
 
     @property
-    def parts(self) -> tuple[Buckets, ...]:
+    def parts(self) -> tuple[Pages, ...]:
         """All that it keeps by key, in the order of a snapshot."""
         return self.records, self.refused, self.marks, self.discarded
 
@@ -194,7 +195,7 @@ class ChangeQueue:
         is_older = revision <= self.copy_revision
         return is_older and (deadline_ms > 0 or any(key in span for span in self.copied))
 
-    def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:
+    def verdict(self, keys: Pages, key: bytes, revision: int) -> str | None:
         """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
         if refusal := self.refusal_of(key):
             return None if refusal.startswith(NOT_YET) else refusal
@@ -211,7 +212,7 @@ class ChangeQueue:
         """The queue may lack the key's changes up to this one."""
         return max([self.first_revision, *(at for span, at in self.later_firsts if key in span)])
 
-    def has_missed(self, keys: Buckets, lost: LostWrites, key: bytes, revision: int) -> bool:
+    def has_missed(self, keys: Pages, lost: LostWrites, key: bytes, revision: int) -> bool:
         """Whether the consumer may never get the key's write of this revision, because it came too early.
 
         revision: 0 if it is not known.
@@ -237,12 +238,11 @@ class ChangeQueue:
         for key, record in self.refused.items():
             yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
-    def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
-        """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy runs."""
+    def figures(self, keys: Pages, span: KeyRange, now_ms: int) -> QueueFigures:
+        """keys, span, now_ms: of the shard. Takes time for the number of pages while a copy runs."""
         is_copying, uncopied_keys = not self._has_copied(span), 0
-        for bucket in keys.buckets_from() if is_copying else ():
-            if not any(max(bucket.start, span.start) in copied for copied in self.copied):
-                uncopied_keys += len(bucket.records)
+        if is_copying:
+            uncopied_keys = max(0, keys.key_count - sum(keys.count_at_most(*each) for each in self.copied))
         return QueueFigures(
             consumer=self.consumer.id,
             keys=self.records.key_count,
@@ -276,15 +276,12 @@ class ChangeQueue:
         if consumer.stores and level >= MARKS_LEVEL:
             self._inherit_marks([change[1] for change in changes], revision)
             self._mark_documents(changes if level >= UNCACHED_ROWS_LEVEL else ())
-        if consumer.stores or all(change[0] == PUT for change in changes):
-            self.records.set_all({change[1]: change[3] for change in changes})  # type: ignore[misc]  # no None
-        else:
-            for change in changes:
-                self.records.set(change[1], self._record_of(change))
+        for change in changes:
+            self.records.set(change[1], self._record_of(change))
         if self.refused.key_count or self.discarded.key_count:
             self._replace_refused([change[1] for change in changes], revision)
         if consumer.starts_over and self.is_full:
-            self.records, self.refused = Buckets(), Buckets()
+            self.records, self.refused = Pages(), Pages()
             self.copy_again(revision)
 
     def add_removal(self, key: bytes, revision: int, stamp_ms: int, *, hides_write: bool) -> None:
@@ -364,9 +361,7 @@ class ChangeQueue:
 
     # ---- changes out ----
 
-    def take(
-        self, keys: Buckets, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
-    ) -> ChangePage:
+    def take(self, keys: Pages, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
         """The first page of a range. keys, revision, stamp_ms: of the shard. Changes nothing."""
         is_copy, end = self._first_part(span)
         if is_copy:
@@ -378,19 +373,22 @@ class ChangeQueue:
         return ChangePage(tuple(changes), KeyRange(span.start, end), revision, False)
 
     def _take_copy(
-        self, keys: Buckets, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
+        self, keys: Pages, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
     ) -> ChangePage:
         """The page also ends when it has passed many keys that the consumer does not want."""
         # The pages of a copy follow each other without a pause, so large ones would stall the writers.
         limit = limit._replace(changes=min(limit.changes, limits.SCAN_ITEMS_MAX))
         visits = limits.SCAN_VISITS_MAX if self.consumer.prefix else limit.changes
         queued = dict(zip(*self.records.first_items(*span, visits + 1), strict=True))
-        found = dict(zip(*keys.first_items(*span, visits + 1), strict=True)) | queued
-        visited = sorted(found)
+        visited = sorted({*keys.first_keys(*span, visits + 1), *queued})
         places = list(filter(self.consumer.wants, visited[:visits]))
         if marked := {key for key, _ in _found(self.refused, places) if self._has_lasting_marks(key)}:
             places = [place for place in places if place not in marked]  # their copies would lack the marks
-        records = [found[place] for place in places]
+        records, room = [], limit.size
+        for place in places[: limit.changes]:  # a compressed value takes memory once it is read
+            records.append(queued.get(place) or keys.get(place) or b"")
+            if (room := room - len(records[-1])) < 0:
+                break
         length = _page_length(places, records, limit)
         changes = tuple(
             Marks.of_change(each)._replace(changed_at=0).on(each)
@@ -430,9 +428,7 @@ class ChangeQueue:
                 return True, copied.start
         return True, span.end
 
-    def set_aside(
-        self, keys: Buckets, refusals: Mapping[bytes, str], page_revision: int, revision: int
-    ) -> int:
+    def set_aside(self, keys: Pages, refusals: Mapping[bytes, str], page_revision: int, revision: int) -> int:
         """Moves these changes of a page out of the queue, before it is confirmed. Returns how many.
 
         keys: of the shard. revision: a new one.
@@ -516,7 +512,7 @@ class ChangeQueue:
         if self.discarded.key_count > DISCARDED_KEYS_MAX:
             revisions = (HEADER.unpack_from(record)[1] for _, record in self.discarded.items())
             self.forgotten_revision = max(self.forgotten_revision, self.first_revision, *revisions)
-            self.discarded = Buckets()
+            self.discarded = Pages()
         return _remove_up_to(self.refused, span, page_revision)
 
     def _end_marks(
@@ -575,22 +571,22 @@ def _within(firsts: Iterable[tuple[KeyRange, int]], span: KeyRange) -> tuple[tup
     return tuple((part, at) for each, at in firsts if not (part := each.intersect(span)).is_empty())
 
 
-def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[int, bytes]:
+def _remove_up_to(records: Pages, span: KeyRange, revision: int) -> tuple[int, bytes]:
     """Returns how many records it has removed, and where to continue; b'': nowhere."""
     following = _visits_end(records, span)
     return records.remove_up_to(span.start, following or span.end, revision), following
 
 
-def _visits_end(records: Buckets, span: KeyRange) -> bytes:
+def _visits_end(records: Pages, span: KeyRange) -> bytes:
     """The first key that is too much for one confirmation; b'': none."""
     most = 2 * limits.DELETE_VISITS_MAX  # a page, and as many keys that came after it
-    if sum(len(bucket.records) for bucket in records.overlapping(*span)) <= most:
+    if records.count_at_most(*span) <= most:
         return b""
-    keys, _ = records.first_items(*span, most + 1)
+    keys = records.first_keys(*span, most + 1)
     return keys[most] if len(keys) > most else b""
 
 
-def _found(records: Buckets, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
+def _found(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
     """Those of the keys that have a record, each with it."""
     if not records.key_count:
         return ()
@@ -677,7 +673,7 @@ class QueuedKeyspace(Keyspace):
         found: dict[bytes, int] = {}
         for kind, key, revision, *_ in islice(reversed(self.history.events), EARLY_EVENTS_MAX):
             if kind == PUT and consumer.wants(key):
-                record = self.buckets.get(key)
+                record = self.pages.get(key)
                 if not (consumer.copies and record and not HEADER.unpack_from(record)[2]):
                     found.setdefault(key, revision)
         return found
@@ -707,7 +703,7 @@ class QueuedKeyspace(Keyspace):
     def note_touches(self, keys: Iterable[bytes]) -> None:
         """These keys are about to lose their deadlines, for which a copy may have skipped them."""
         for key in keys if self.level >= MARKS_LEVEL else ():
-            _, revision, deadline_ms = HEADER.unpack_from(self.buckets.get(key) or bytes(HEADER_BYTES))
+            _, revision, deadline_ms = HEADER.unpack_from(self.pages.get(key) or bytes(HEADER_BYTES))
             if deadline_ms and any(revision <= each.first_revision_at(key) for each in self.storing(key)):
                 self.lost.add([(key, 0)])
 

@@ -74,7 +74,7 @@ def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
     limit = PageLimit(op.limit, min(asked.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
     if asked.is_set_aside:
         return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))
-    return OpResult(changes=queue.take(space.buckets, op.range, limit, space.revision, now_ms))
+    return OpResult(changes=queue.take(space.pages, op.range, limit, space.revision, now_ms))
 
 
 def _by_leases(
@@ -311,7 +311,7 @@ def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
         else:
             count, following = queue.confirm_refused(op.range, page.revision, refusals)
     else:
-        refused = queue.set_aside(space.buckets, refusals, page.revision, space.revision)
+        refused = queue.set_aside(space.pages, refusals, page.revision, space.revision)
         count, following = queue.confirm(op.range, page.revision, refusals, (space.stamp_ms, space.revision))
     return OpResult(deleted=refused + count, more=bool(following), next=following)
 

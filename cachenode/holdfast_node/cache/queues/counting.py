@@ -13,7 +13,7 @@ from holdfast._shared.retry import NOT_YET
 from holdfast.errors import Reason
 from msgspec.structs import replace
 
-from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, INT64_MAX, INT64_MIN, REMOVAL, TOUCH, Op
 from holdfast_node.cache.operations import integer_of
 from holdfast_node.cache.queues.change_queue import ChangeQueue, QueuedKeyspace
@@ -119,5 +119,5 @@ def _first_increments(space: QueuedKeyspace, steps: tuple[Op, ...]) -> Iterator[
             deleted.add(key)
         elif step.kind not in (GET, TOUCH):
             if step.kind == INCREMENT and key not in decided and key not in cached:
-                yield at, None if key in deleted else space.buckets.get(key)
+                yield at, None if key in deleted else space.pages.get(key)
             decided.add(key)

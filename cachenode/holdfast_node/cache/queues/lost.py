@@ -11,8 +11,8 @@ from typing import Final
 
 from holdfast.keys import KeyRange
 
-from holdfast_node.cache.keyspace.bucket import HEADER
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.record import HEADER
 
 KEYS_MAX: Final = 10_000
 
@@ -27,8 +27,8 @@ class LostWrites:
 
     __slots__ = ("is_incomplete", "keys")
 
-    def __init__(self, keys: Buckets | None = None, *, is_incomplete: bool = False) -> None:
-        self.keys, self.is_incomplete = Buckets() if keys is None else keys, is_incomplete
+    def __init__(self, keys: Pages | None = None, *, is_incomplete: bool = False) -> None:
+        self.keys, self.is_incomplete = Pages() if keys is None else keys, is_incomplete
 
     def add(self, writes: Iterable[tuple[bytes, int]]) -> None:
         """Takes time for at most KEYS_MAX."""

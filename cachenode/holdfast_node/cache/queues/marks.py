@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.cache.results import ANY_NUMBER, QueuedChange
 
 ASIDE_MARKS: Final = struct.Struct("<QqQ?")

@@ -79,7 +79,7 @@ class ProjectedShard(NamedTuple):
         if self.load is None:
             return 0
         keys = self.load.keys + sum(queue.keys + queue.refused for queue in self.load.queues)
-        return self.load.bytes_with_queues + keys * KEY_MEMORY_BYTES
+        return self.load.memory_bytes or self.load.bytes_with_queues + keys * KEY_MEMORY_BYTES
 
     @property
     def ops_per_s(self) -> int:

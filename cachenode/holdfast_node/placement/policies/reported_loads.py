@@ -68,6 +68,7 @@ class ShardLoad(NamedTuple):
         hot_key: a key with most of the load, in the form that clients use; None: there is none.
         has_quorum: whether a majority has confirmed its leader.
         queues: one for each consumer.
+        memory_bytes: what a node must have for its keys and queues; 0: unknown.
     """
 
     leader: int = 0
@@ -79,6 +80,7 @@ class ShardLoad(NamedTuple):
     hot_key: Key | None = None
     has_quorum: bool = True
     queues: tuple[QueueFigures, ...] = ()
+    memory_bytes: int = 0
 
     @property
     def bytes_with_queues(self) -> int:

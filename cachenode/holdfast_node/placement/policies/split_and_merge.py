@@ -74,9 +74,10 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
 
 
 def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]:
-    """The size of a shard that suits each of its nodes, if that is known."""
+    """The logical size of a shard that suits each of its nodes, if that is known."""
     limits = (cluster.loads.node(node).memory.limit_bytes for node in shard.replicas)
-    return [limit // SHARDS_IN_MEMORY for limit in limits if limit]
+    compression = max(1, shard.load.bytes // max(1, shard.memory_bytes)) if shard.load else 1
+    return [compression * (limit // SHARDS_IN_MEMORY) for limit in limits if limit]
 
 
 def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: ProjectedShard) -> bool:

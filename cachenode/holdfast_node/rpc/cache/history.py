@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from itertools import islice
 from typing import Any
 
 from holdfast._shared import retry
@@ -12,8 +13,9 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import HEADER
-from holdfast_node.cache.keyspace.history import EXPIRED, Change, author_of, event_of
+from holdfast_node.cache.keyspace.event_log import Change
+from holdfast_node.cache.keyspace.history import EXPIRED, author_of, event_of
+from holdfast_node.cache.keyspace.record import HEADER
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages
@@ -83,10 +85,9 @@ async def _search(shard: Shard, key: bytes, place: bytes, limit: int) -> pb.Hist
     await caught_up(shard)
     response, size = pb.HistoryResponse(oldest_revision=shard.state.oldest_revision), 0
     for events, _ in reversed(shard.state.history()):
-        while events:
-            found = [change for change in events[-EVENTS_A_STEP:] if change[1] == place]
-            del events[-EVENTS_A_STEP:]
-            for change in reversed(found):
+        newest_first = reversed(events)
+        while some := list(islice(newest_first, EVENTS_A_STEP)):
+            for change in [change for change in some if change[1] == place]:
                 if len(response.changes) >= limit or size >= limits.MIB:
                     response.more = True
                     return response

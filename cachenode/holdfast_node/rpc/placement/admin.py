@@ -395,6 +395,7 @@ class PlacementAdmin:
             Consumer.of(request.set_consumer) if request.HasField("set_consumer") else None,
             request.drop_consumer or None,
             leases=placement_convert.leases_asked(request, leading.state.level),
+            uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

@@ -196,6 +196,7 @@ def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
         Limits(**_limits_set(message.limits, "namespace.limits")),
         eviction_policy_asked(message.eviction_policy, "namespace.eviction_policy", level) or "",
         leases=message.leases,
+        uncompressed=message.uncompressed,
     )
 
 
@@ -249,6 +250,7 @@ def namespace_message(
 ) -> pb.Namespace:
     """A namespace with what its shards hold, by the latest reports of their leaders."""
     known = [loads[shard.group] for shard in shards if shard.group in loads]
+    is_measured = all(load.memory_bytes or not load.keys for load in known)
     return write(
         pb.Namespace,
         namespace,
@@ -256,6 +258,7 @@ def namespace_message(
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
+        memory_bytes=sum(load.memory_bytes for load in known) if is_measured else 0,
         uncounted_shards=len(shards) - len(known),
     )
 

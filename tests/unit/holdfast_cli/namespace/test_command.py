@@ -12,7 +12,7 @@ from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
 
 FIELDS = {
     "name", "budget_bytes", "eviction", "strict_ttl", "leases", "replicas", "unit_parts", "unit_separator",
-    "hashed", "shards", "keys", "bytes", "uncounted_shards",
+    "hashed", "shards", "keys", "bytes", "uncounted_shards", "compression", "memory_bytes",
     "max_bytes", "max_keys", "max_operations_per_s", "max_bytes_per_s", "max_watches",
 }  # fmt: skip
 FLEET = pb.Namespace(name="fleet", replicas=3, shards=2, keys=9, bytes=900)

@@ -69,7 +69,7 @@ def test_only_a_sealed_state_is_cut() -> None:
 
 @pytest.mark.parametrize("released", ["source", "target", "before"])
 def test_an_image_released_at_any_time_unshares_nothing(released: str) -> None:
-    """Buckets and sessions that two states share stay marked, whenever images of either are released."""
+    """Pages and sessions that two states share stay marked, whenever images of either are released."""
     state = filled(b"a", b"b")
     apply(state, operation("increment", b"n", 1, **ADD), session=SESSION)
     early = state.freeze()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
-from holdfast_node.cache.keyspace.bucket import pack_record
+from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.state import State
 
 from tests.entries import STAMP, copy_of, put

@@ -90,7 +90,7 @@ def test_deleting_an_absent_key_takes_no_revision() -> None:
     deleted, touched = apply(state, operation("delete", b"a"), operation("touch", b"a", ttl_ms=100))
     assert (deleted.error, deleted.revision, deleted.deleted) == (0, 0, 0)
     assert (touched.error, touched.revision) == (0, 0)
-    assert (state.revision, state.events_after(0)) == (0, [])
+    assert (state.revision, list(state.events_after(0))) == (0, [])
 
 
 def test_increment_counts_from_initial_and_keeps_the_deadline() -> None:

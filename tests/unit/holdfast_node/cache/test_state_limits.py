@@ -7,7 +7,7 @@ from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.keyspace.bucket import pack_record
+from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State

@@ -58,22 +58,14 @@ def test_the_middle_generation_is_collected_before_it_takes_long(
     assert generations == expected
 
 
-@pytest.mark.parametrize("between_calls", [THRESHOLD * 4 // 5, THRESHOLD * 5 // 2])
-def test_all_generations_are_collected_when_objects_accumulate(
-    generations: list[int], monkeypatch: pytest.MonkeyPatch, between_calls: int
-) -> None:
-    """Otherwise old cycles would never be freed. Objects count even if Python collects between the calls."""
-    monkeypatch.setattr(young_garbage, "FULL_AFTER_OBJECTS", between_calls * 5 // 2)
-    garbage = YoungGarbage(lambda: 0)
-    kept = []
-    full_collections = []
+@pytest.mark.parametrize(("takes_s", "count"), [(0, 10), (0.1, 2)])
+def test_old_cycles_are_collected_each_minute_unless_that_takes_long(generations, takes_s, count):
+    garbage = YoungGarbage(lambda: generations.count(2) * takes_s)
 
-    for _ in range(6):
-        kept.append([[] for _ in range(between_calls)])
+    for _ in range(int(600 / young_garbage.COLLECT_EVERY_S)):
         garbage.collect()
-        full_collections.append(generations.count(2))
 
-    assert full_collections == [0, 0, 1, 1, 1, 2]
+    assert generations.count(2) == count
 
 
 def test_nothing_is_collected_while_the_collector_is_disabled(generations: list[int]) -> None:

@@ -58,11 +58,12 @@ def test_caches_give_way_but_keep_an_eighth():
 def test_caches_leave_room_for_the_records_that_clock_rewrites():
     """A node died when the hand went round while a snapshot kept the old records."""
     assert cache_bytes_max(800, [Footprint(800, True)]) == 500
+    assert cache_bytes_max(800, [Footprint(80, True)] * 10) == 72
 
 
-@pytest.mark.parametrize(("quiet", "bounds"), [(180, (320, 20)), (400, (250, 16))])
+@pytest.mark.parametrize(("quiet", "bounds"), [(180, (440, 28)), (400, (250, 16))])
 def test_namespaces_share_the_memory_whatever_their_shards(quiet, bounds):
-    """Of 500 bytes, one shard keeps what it has up to a half, beside sixteen that want more."""
+    """Of the room for caches, one shard keeps what it has up to a half, beside sixteen that want more."""
     replicas = [Footprint(quiet, True, "quiet"), *[Footprint(30, True, "wide")] * 16]
 
     assert cache_bounds(800, replicas) == dict(zip(("quiet", "wide"), bounds, strict=True))

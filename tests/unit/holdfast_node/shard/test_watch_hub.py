@@ -11,8 +11,8 @@ from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast.units import Units
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.bucket import HEADER, pack_record
 from holdfast_node.cache.keyspace.history import CompactedError, Event, RemainingEvents
+from holdfast_node.cache.keyspace.record import HEADER, pack_record
 from holdfast_node.shard import watch_hub
 from holdfast_node.shard.watch_hub import MARK_EVERY, WatchHub
 from holdfast_node.shard.watcher import WatchBatch, WatchBudget, Watcher

@@ -9,7 +9,7 @@ from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.keyspace.bucket import pack_record
+from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import KEYS, Eviction, MemoryBound, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.placement.node_messages import SliceOrder

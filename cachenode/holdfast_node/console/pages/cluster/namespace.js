@@ -169,6 +169,15 @@ function evictionsOf(counters) {
   ]);
 }
 
+/** What the keys take after compression. Limits count their logical size. */
+function RealSize({ name }) {
+  const { data, isOld } = useCall("Placement/ListNamespaces", {}, { everyMs: COUNTERS_MS });
+  const found = isOld ? undefined : data?.namespaces?.find((each) => each.name === name);
+  if (!found?.memoryBytes) return null;
+  const size = atLeast(found.uncountedShards, format.bytes(Number(found.memoryBytes)));
+  return html`<p class="muted">Limits count the logical size. One replica really takes ${size} of memory.</p>`;
+}
+
 function Limits({ row }) {
   const query = useCall("Placement/GetNamespaceFigures", { name: row.namespace.name }, { everyMs: COUNTERS_MS });
   const counters = query.isOld ? undefined : query.data;
@@ -176,6 +185,7 @@ function Limits({ row }) {
   const evictions = evictionsOf(counters);
   return html`<${Card} title="Limits" description=${evicts(row) ? "When it is full, it evicts keys" : "When it is full, it refuses writes"}>
     <div class="limits">${limitsOf(row, counters).map(limit)}</div>
+    <${RealSize} name=${row.namespace.name} />
     ${evictions.length > 0 && html`<h3>Evicted since the nodes started</h3><${Facts} items=${evictions} />`}
     ${refusals.length > 0 && html`<h3>Refused since the nodes started</h3><${Facts} items=${refusals} />`}
   <//>`;
@@ -190,6 +200,7 @@ function settingsOf(row) {
     evictionPolicy,
     strictTtl,
     leases,
+    uncompressed,
     hashed,
     unitParts,
     unitSeparator,
@@ -204,6 +215,7 @@ function settingsOf(row) {
     ["Eviction", evicts(row) ? evictionPolicy || "clock" : "Never"],
     ["Strict TTL", strictTtl ? "Yes" : "No"],
     ["Leases", leases ? "Yes" : "No"],
+    ["Compression", uncompressed ? "Off" : "Where it pays"],
     ["Keys are placed", hashed ? "By hash" : "In order"],
     unitParts && ["Unit", html`${format.plural(unitParts, "part")}, split at ${separator}`],
     mirror?.role && [

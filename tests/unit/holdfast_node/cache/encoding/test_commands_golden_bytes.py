@@ -10,7 +10,7 @@ from holdfast.units import Units
 from holdfast.v1 import types_pb2
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run
-from holdfast_node.cache.keyspace.bucket import pack_record
+from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.seal import OtherSource, Seal, Target
 from holdfast_node.cache.state import State
@@ -289,4 +289,20 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "ClosedLine.next": (4, 13),
     "ClosedLine.at": (5, 4),
     "Events.line": (2, 13),
+    "Chunk.dictionary": (6, 12),
+    "Records.pages": (8, 11),
+    "Page.start": (1, 12),
+    "Page.data": (2, 12),
+    "Page.key_count": (3, 13),
+    "Page.counted_bytes": (4, 4),
+    "Page.deadline_count": (5, 13),
+    "Page.due": (6, 12),
+    "Page.outside": (7, 12),
+    "Page.dictionary": (8, 13),
+    "Page.shift_ms": (9, 4),
+    "Events.block": (3, 11),
+    "EventBlock.data": (1, 12),
+    "EventBlock.revision": (4, 4),
+    "EventBlock.count": (2, 13),
+    "EventBlock.counted_bytes": (3, 4),
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import weakref
+import sys
 
 import pytest
 from holdfast_node.cache.encoding import commands
@@ -15,10 +15,11 @@ from holdfast_node.limits import CHUNK_BYTES_MAX
 from holdfast_node.v1 import snapshot_pb2 as pb
 
 from tests.entries import SESSION, STAMP, apply, copy_of, operation, put
+from tests.unit.holdfast_node.cache.keyspace.test_pages import trained
 
 
 def large() -> State:
-    """A state with several buckets, large values, and one session larger than a chunk."""
+    """A state with several pages, large values, and one session larger than a chunk."""
     state = State()
     for batch in range(3):
         first = batch * 1000 + 1
@@ -37,7 +38,7 @@ def test_a_restored_state_equals_the_original() -> None:
     twin = copy_of(state)
     assert twin.digest() == state.digest()
     assert twin.stats() == state.stats()
-    assert twin.events_after(0) == state.events_after(0)
+    assert list(twin.events_after(0)) == list(state.events_after(0))
     assert twin.next_deadline() == state.next_deadline()
     put(twin, b"k00001", b"other")
     assert twin.digest() != state.digest()
@@ -57,13 +58,6 @@ def test_authors_are_part_of_the_state() -> None:
         ("ann", STAMP),
         ("", 0),
     ]
-
-
-def test_restored_events_share_the_records() -> None:
-    """As in a live state, the history refers to the objects in the buckets. No value is stored twice."""
-    twin = copy_of(large())
-    for event in twin._space.history.events:
-        assert event[3] is twin._space.buckets.get(event[1])
 
 
 def test_a_state_has_the_same_digest_in_every_release() -> None:
@@ -120,40 +114,15 @@ def test_images_may_overlap(is_first_read_first: bool) -> None:
     assert state.get(b"k00001") is not None
 
 
-def test_buckets_are_released_while_reading() -> None:
-    """A bucket's dict is freed when the next bucket is read. Later writes to it need no copy."""
-
-    class Watched(dict[bytes, bytes]):
-        """Which can be referred to weakly."""
-
+def test_an_image_releases_each_page_that_it_has_read() -> None:
     state = large()
-    image = state.freeze()
-    first, second, *_ = state._space.buckets.buckets_from()
-    image._records[0] = Watched(image._records[0])
-    old = weakref.ref(image._records[0])
-    chunks = image.chunks()
-    while image._records[0]:  # until the second bucket is being read
-        next(chunks)
-    assert old() is None
-    before, held = first.records, second.records
-    put(state, next(iter(before)), b"it was read")
-    put(state, next(iter(held)), b"it is still being read")
-    assert first.records is before
-    assert second.records is not held
-    image.release()
-
-
-def test_after_the_release_nothing_is_copied() -> None:
-    """A released image leaves no bucket marked, so writes change the dicts directly."""
-    state = State()
-    put(state, b"a")
-    image = state.freeze()
-    image.release()
-    (bucket,) = state._space.buckets.buckets_from()
-    held = bucket.records
-    put(state, b"b")
-    assert bucket.records is held
-    assert list(image.digest_steps()) != []
+    first = state.pages.image()[1][0]
+    references = sys.getrefcount(first)
+    chunks = state.freeze().chunks()
+    next(chunks)
+    assert sys.getrefcount(first) == references + 1
+    next(chunks)
+    assert sys.getrefcount(first) == references
 
 
 def refused(chunks: list[bytes], reason: str) -> None:
@@ -204,3 +173,31 @@ def test_a_damaged_part_is_refused() -> None:
     refused([head, pb.Chunk(events=pb.Events(events=events)).SerializeToString()], "order")
     event = pb.Event(kind=1, key=b"a", revision=1, record=b"x")
     refused([head, pb.Chunk(events=pb.Events(events=[event])).SerializeToString()], "no header")
+
+
+@pytest.mark.parametrize("level", [6, 7])
+def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -> None:
+    state = large()
+    state.apply(commands.encode_level(STAMP, level))
+    digest = state.digest()
+    for seed, key in enumerate([b"k00100", b"k02000"]):
+        state.pages.recompress(key, trained(seed))
+
+    twin, chunks = copy_of(state), chunks_of(state)
+
+    assert (twin.digest(), twin.stats(), list(twin.events_after(0))) == (
+        digest,
+        state.stats(),
+        list(state.events_after(0)),
+    )
+    parsed = list(map(pb.Chunk.FromString, chunks))
+    has_new = [
+        [bool(each.dictionary), bool(each.records.pages), each.events.block.count > 0] for each in parsed
+    ]
+    assert list(map(any, zip(*has_new, strict=True))) == [level == 7] * 3
+    for at, chunk in enumerate(chunks):
+        if any(has_new[at]):
+            refused(
+                [*chunks[:at], chunk[:99] + bytes([chunk[99] ^ 1]) + chunk[100:], *chunks[at + 1 :]],
+                "refused",
+            )

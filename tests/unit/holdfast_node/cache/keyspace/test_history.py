@@ -25,9 +25,9 @@ def test_a_watch_resumes_at_any_kept_revision() -> None:
     assert state.oldest_revision == 2
     assert [event.revision for event in state.events_after(2)] == [3, 4, 5]
     assert [event.revision for event in state.events_after(4)] == [5]
-    assert state.events_after(5) == []
+    assert list(state.events_after(5)) == []
     with pytest.raises(CompactedError) as caught:
-        state.events_after(1)
+        list(state.events_after(1))
     assert caught.value.oldest_revision == 2
 
 
@@ -37,7 +37,7 @@ def test_history_never_holds_half_a_revision() -> None:
     steps = [pb.TxnOperation(key=b"k%d" % i, put=pb.Put()) for i in range(3)]
     apply(state, operation("txn", then=steps))
     put(state, b"a")
-    assert (state.oldest_revision, len(state.events_after(1))) == (1, 1)
+    assert (state.oldest_revision, len(list(state.events_after(1)))) == (1, 1)
     assert state.stats()["history_events"] == 1
 
 
@@ -56,7 +56,7 @@ def test_a_history_of_zero_events_is_allowed() -> None:
     """Every watch then starts at the present."""
     state = kept(0)
     put(state, b"a")
-    assert (state.oldest_revision, state.events_after(1)) == (1, [])
+    assert (state.oldest_revision, list(state.events_after(1))) == (1, [])
 
 
 def test_lowered_bounds_are_reached_over_several_entries() -> None:

@@ -150,7 +150,7 @@ def test_a_change_stays_old_until_it_is_confirmed():
 
 
 def test_many_changes_leave_nothing_behind():
-    """They fill several buckets, and some have deadlines."""
+    """They fill several pages, and some have deadlines."""
     shard = Shard(DATABASE)
     for number in range(3000):
         shard.put(b"%d" % (number * 7919 % 3000), ttl_ms=60_000 * (number % 3))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast.errors import Reason
 from holdfast.units import EVERYWHERE
-from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.op import TAKE, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.state import State
@@ -45,7 +45,7 @@ def test_a_refusal_ends_a_wait_unless_it_says_not_yet(state, reason, verdict, is
     put(state, b"row", b"new")
     if is_rewritten:
         put(state, b"row", b"newer")
-    state.queues[DATABASE.id].set_aside(Buckets(), {b"row": reason}, 1, 3)
+    state.queues[DATABASE.id].set_aside(Pages(), {b"row": reason}, 1, 3)
     state.queues[DATABASE.id].confirm(EVERYWHERE, 1, {b"row": reason}, (STAMP, 3))
 
     assert state.verdicts(b"row", 1) == {"database": verdict}

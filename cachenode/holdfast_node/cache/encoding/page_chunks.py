@@ -1,0 +1,51 @@
+"""Writes pages into the chunks of a snapshot as they are, and reads them back. Neither visits a key.
+
+Nothing checks the inside of a page. The digest in the tail proves it before the state is installed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from holdfast_node.cache.keyspace.dictionary import Dictionary
+from holdfast_node.cache.keyspace.page import Page
+from holdfast_node.limits import CHUNK_BYTES_MAX
+from holdfast_node.v1 import snapshot_pb2 as pb
+
+
+def chunks_of(
+    starts: list[bytes], pages: list[Page], owner: pb.Records, numbers: dict[Dictionary | None, int]
+) -> Iterator[pb.Chunk]:
+    """Takes the pages from the end of the lists. numbers: of the dictionaries written so far."""
+    while pages:
+        chunk, room = pb.Chunk(records=owner), CHUNK_BYTES_MAX
+        add = chunk.records.pages.add
+        while pages and (room == CHUNK_BYTES_MAX or pages[-1].counted_bytes <= room):
+            page = pages.pop()
+            if page.dictionary is not None and page.dictionary not in numbers:
+                numbers[page.dictionary] = len(numbers) + 1
+                yield pb.Chunk(dictionary=page.dictionary.data)
+            add(
+                start=starts.pop(),
+                data=page.data,
+                key_count=page.key_count,
+                counted_bytes=page.counted_bytes,
+                deadline_count=page.deadline_count,
+                due=page.due,
+                outside=chain.from_iterable(page.outside.items()) if page.outside else None,
+                dictionary=numbers.get(page.dictionary),
+                shift_ms=page.shift_ms,
+            )
+            room -= page.counted_bytes if page.outside else len(page.data)
+        yield chunk
+
+
+def page_in(stored: pb.Page, dictionaries: Sequence[Dictionary | None]) -> Page:
+    """dictionaries: by number. Raises ValueError."""
+    if stored.dictionary >= len(dictionaries):
+        raise ValueError("a page needs a dictionary that the snapshot lacks")
+    pairs = stored.outside
+    outside = dict(zip(pairs[::2], pairs[1::2], strict=True)) if pairs else None
+    counts = stored.key_count, stored.counted_bytes, stored.deadline_count
+    return Page(stored.data, *counts, stored.due, outside, dictionaries[stored.dictionary], stored.shift_ms)

@@ -1,0 +1,234 @@
+"""A page: a few dozen neighbouring keys with their records, in one immutable bytes object.
+
+Its data has three columns, each with an item for each key, in the order in which the keys were added:
+
+    tags     one byte of the key's CRC-32
+    slots    u16 size of the body, u16 size of the key, u16 form, and the header of the record
+    bodies   the key, and then its stored value
+
+The form is 0 for a value as it is, and the original size for a compressed one. With the bit OUTSIDE, the
+value is too large to be copied by each write of a neighbour, and `outside` has it behind its header.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+from zlib import crc32
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from holdfast_node.cache.keyspace.dictionary import KEPT_SHARE_MAX, VALUE_BYTES, Dictionary
+from holdfast_node.cache.keyspace.record import (
+    HEADER_BYTES,
+    NO_DEADLINE,
+    deadline_of,
+    key_of,
+    mark_of,
+    renumbered,
+    shifted,
+)
+from holdfast_node.limits import KEY_OVERHEAD_BYTES
+
+INSIDE_BYTES_MAX: Final = 1024
+OUTSIDE: Final = 1 << 15
+_SLOTS_MAX: Final = 128
+_SLOT: Final = struct.Struct(f"<HHH{HEADER_BYTES}s")
+_WIDTH: Final = _SLOT.size
+_slot_at: Final = _SLOT.unpack_from
+# By the number of slots to read:
+_body_sizes: Final = [struct.Struct("<" + f"H{_WIDTH - 2}x" * n).unpack_from for n in range(_SLOTS_MAX)]
+_deadlines: Final = [struct.Struct("<" + f"{_WIDTH - 8}xQ" * n).unpack_from for n in range(_SLOTS_MAX)]
+
+assert VALUE_BYTES.stop <= OUTSIDE, "a form must hold the size of a compressed value"
+
+Cell = tuple[bytes, int, bytes, bytes]
+"""A key as its page stores it: the key, the form, the header, and the stored value."""
+
+
+class Page(Struct, frozen=True, gc=False, eq=False):
+    """See the module docstring.
+
+    Attributes:
+        counted_bytes: what its keys count for against a budget.
+        due: the earliest mark of its keys; empty if none has a deadline.
+        outside: never changed.
+        shift_ms: to be added to the stored deadlines, so that a merge need not visit them. `due` includes it.
+    """
+
+    data: bytes = b""
+    key_count: int = 0
+    counted_bytes: int = 0
+    deadline_count: int = 0
+    due: bytes = b""
+    outside: dict[bytes, bytes] | None = None
+    dictionary: Dictionary | None = None
+    shift_ms: int = 0
+
+    def stored_bytes(self) -> int:
+        """Returns the size of its content, after compression."""
+        size_bytes = len(self.data) + len(self.due)
+        if outside := self.outside:
+            size_bytes += sum(map(len, outside)) + sum(map(len, outside.values()))
+        return size_bytes
+
+    def shifted(self, shift_ms: int) -> Page:
+        """Returns the same keys with later deadlines."""
+        if not self.due:
+            return self
+        if self.outside:  # otherwise each read would copy a large value
+            return page_of([_shifted(cell, shift_ms) for cell in self.cells()], self.dictionary)
+        due = (deadline_of(self.due) + shift_ms).to_bytes(8) + key_of(self.due)
+        return replace(self, due=due, shift_ms=self.shift_ms + shift_ms)
+
+    def renumbered(self, revision: int) -> Page:
+        """Returns the same keys, all with this revision. It decompresses nothing."""
+        cells = [
+            (
+                key,
+                form,
+                renumbered(header, revision),
+                renumbered(stored, revision) if form & OUTSIDE else stored,
+            )
+            for key, form, header, stored in self.cells()
+        ]
+        return page_of(cells, self.dictionary)
+
+    def _find(self, key: bytes) -> tuple[int, int, int, int, bytes] | None:
+        """Returns the key's index, the start and end of its body, its form and its header."""
+        data, count, tag = self.data, self.key_count, crc32(key) & 255
+        index = data.find(tag, 0, count)
+        while index >= 0:
+            size, key_size, form, header = _slot_at(data, count + _WIDTH * index)
+            start = sum(_body_sizes[index](data, count), (1 + _WIDTH) * count)
+            if data[start : start + key_size] == key:
+                return index, start, start + size, form, header
+            index = data.find(tag, index + 1, count)
+        return None
+
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the key's record."""
+        if (found := self._find(key)) is None:
+            return None
+        _, start, end, form, header = found
+        stored = self.outside[key] if self.outside and form & OUTSIDE else self.data[start + len(key) : end]
+        record = self.record_of((key, form, header, stored)) if form else header + stored
+        return shifted(record, self.shift_ms) if self.shift_ms else record
+
+    def record_of(self, cell: Cell) -> bytes:
+        _, form, header, stored = cell
+        if not form & ~OUTSIDE:
+            return stored if form else header + stored
+        assert self.dictionary is not None, "a page keeps the dictionary of its values"
+        return header + self.dictionary.decompress(stored[HEADER_BYTES:] if form & OUTSIDE else stored)
+
+    def cells(self) -> list[Cell]:
+        """Returns all keys in order. It decompresses nothing."""
+        data, outside, found = self.data, self.outside or {}, []
+        end = (1 + _WIDTH) * self.key_count
+        for size, key_size, form, header in _SLOT.iter_unpack(data[self.key_count : end]):
+            key = data[end : end + key_size]
+            found.append(
+                (key, form, header, outside[key] if form & OUTSIDE else data[end + key_size : end + size])
+            )
+            end += size
+        found.sort()
+        return [_shifted(cell, self.shift_ms) for cell in found] if self.shift_ms else found
+
+    def items(self) -> list[tuple[bytes, bytes]]:
+        """Returns all keys in order, with their records."""
+        return [(cell[0], self.record_of(cell)) for cell in self.cells()]
+
+    def with_record(self, key: bytes, record: bytes | None) -> Page:
+        """Returns the page in which the key has this record, or is absent."""
+        if self.shift_ms:
+            return page_of(self.cells(), self.dictionary).with_record(key, record)
+        data, count, due, outside = self.data, self.key_count, self.due, self.outside
+        new_count, counted_bytes, deadline_count = count, self.counted_bytes, self.deadline_count
+        if (found := self._find(key)) is None:
+            index = after = count
+            start = end = len(data)
+        else:
+            index, start, end, form, header = found
+            after, new_count = index + 1, count - 1
+            deadline_count -= not header.endswith(NO_DEADLINE)
+            stored_bytes = end - start - len(key)
+            if outside and form & OUTSIDE:
+                outside = outside.copy()
+                stored_bytes = len(outside.pop(key)) - HEADER_BYTES
+            counted_bytes -= len(key) + (form & ~OUTSIDE or stored_bytes) + KEY_OVERHEAD_BYTES
+        was_first_due = due and due[8:] == key
+        tag = slot = body = b""
+        if record is not None:
+            _, form, header, stored = cell_of(key, record, self.dictionary)
+            if form & OUTSIDE:
+                outside, stored = {**(outside or {}), key: stored}, b""
+            body = key + stored
+            tag, slot = (crc32(key) & 255).to_bytes(), _SLOT.pack(len(body), len(key), form, header)
+            new_count += 1
+            counted_bytes += len(key) + len(record) - HEADER_BYTES + KEY_OVERHEAD_BYTES
+            if not header.endswith(NO_DEADLINE):
+                deadline_count += 1
+                due = min(due, mark_of(key, header)) if due else mark_of(key, header)
+        before_slot, before_body = data[after : count + _WIDTH * index], data[count + _WIDTH * after : start]
+        data = b"".join((data[:index], tag, before_slot, slot, before_body, body, data[end:]))
+        if was_first_due:
+            due = _first_mark(data, new_count) if deadline_count else b""
+        return Page(data, new_count, counted_bytes, deadline_count, due, outside or None, self.dictionary)
+
+
+def cell_of(key: bytes, record: bytes, dictionary: Dictionary | None) -> Cell:
+    """Compresses the record's value if that pays."""
+    header, size = record[:HEADER_BYTES], len(record) - HEADER_BYTES
+    if dictionary is not None and size in VALUE_BYTES:
+        stored = dictionary.compress(record[HEADER_BYTES:])
+        if len(stored) <= KEPT_SHARE_MAX * size:
+            if len(stored) <= INSIDE_BYTES_MAX:
+                return key, size, header, stored
+            return key, size | OUTSIDE, header, header + stored
+    return (
+        (key, 0, header, record[HEADER_BYTES:])
+        if size <= INSIDE_BYTES_MAX
+        else (key, OUTSIDE, header, record)
+    )
+
+
+def _shifted(cell: Cell, shift_ms: int) -> Cell:
+    key, form, header, stored = cell
+    return key, form, shifted(header, shift_ms), shifted(stored, shift_ms) if form & OUTSIDE else stored
+
+
+def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
+    """Packs cells that were made with this dictionary."""
+    tags, slots, bodies, marks, outside = bytearray(), [], [], [], {}
+    counted_bytes = KEY_OVERHEAD_BYTES * len(cells)
+    for key, form, header, stored in cells:
+        if form & OUTSIDE:
+            outside[key], body = stored, key
+            counted_bytes += len(key) + (form & ~OUTSIDE or len(stored) - HEADER_BYTES)
+        else:
+            body = key + stored
+            counted_bytes += len(key) + (form or len(stored))
+        tags.append(crc32(key) & 255)
+        slots.append(_SLOT.pack(len(body), len(key), form, header))
+        bodies.append(body)
+        if not header.endswith(NO_DEADLINE):
+            marks.append(mark_of(key, header))
+    data = b"".join((tags, *slots, *bodies))
+    return Page(
+        data, len(cells), counted_bytes, len(marks), min(marks, default=b""), outside or None, dictionary
+    )
+
+
+def _first_mark(data: bytes, count: int) -> bytes:
+    """At least one key must have a deadline."""
+    deadlines, sizes = _deadlines[count](data, count), _body_sizes[count](data, count)
+    earliest, index, marks = min(filter(None, deadlines)), -1, []
+    for _ in range(deadlines.count(earliest)):
+        index = deadlines.index(earliest, index + 1)
+        _, key_size, _, header = _slot_at(data, count + _WIDTH * index)
+        start = sum(sizes[:index], (1 + _WIDTH) * count)
+        marks.append(mark_of(data[start : start + key_size], header))
+    return min(marks)

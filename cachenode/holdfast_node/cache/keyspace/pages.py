@@ -1,0 +1,311 @@
+"""All keys of a shard with their records, in order, in immutable pages (page.py).
+
+Each page holds every key from its start up to the next page's start, and a write replaces it. So an image is
+a copy of two lists, and the target of a split shares a slice of them.
+
+Invariants:
+- The first page starts at b''. No page is empty, unless it is the only one.
+- Results depend on the keys alone, never on the bounds of the pages or on compression.
+
+keyspace.py knows about time, revisions and the budget.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, islice, pairwise
+
+from holdfast_node.cache.keyspace.dictionary import VALUE_BYTES, Dictionary
+from holdfast_node.cache.keyspace.expiry import Deadlines
+from holdfast_node.cache.keyspace.page import Cell, Page, cell_of, page_of
+from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
+
+PAGE_KEYS_MAX = 48
+PAGE_BYTES_MAX = 8 << 10
+"""Each write copies its page."""
+PAGE_COUNTED_BYTES_MAX = 128 << 10
+"""Unless it has only one key. A page must fit a chunk of a snapshot, and be read in one step."""
+_HALVED_PAGES_MIN = 64
+_EMPTY = Page()
+
+
+class Pages:
+    """All keys of a shard, in order.
+
+    Attributes:
+        byte_count: as counted against a budget.
+        stored_bytes: the size of the pages and their starts, after compression.
+        replaced_bytes: the size of all pages that were ever replaced. An image may still hold them.
+        compressed_count: the number of pages that have a dictionary.
+        outside_count: the number of values that are stored outside their pages.
+    """
+
+    __slots__ = (
+        "_pages", "_starts", "byte_count", "compressed_count", "deadlines", "key_count", "outside_count",
+        "replaced_bytes", "stored_bytes",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self._starts, self._pages = [b""], [_EMPTY]
+        self.key_count = self.byte_count = self.stored_bytes = self.replaced_bytes = 0
+        self.compressed_count = self.outside_count = 0
+        self.deadlines = Deadlines(self._starts, self._pages)
+
+    def __repr__(self) -> str:
+        return f"<Pages keys={self.key_count} bytes={self.byte_count} pages={len(self._pages)}>"
+
+    @property
+    def page_count(self) -> int:
+        return len(self._pages) if self.key_count else 0
+
+    def mean_key_bytes(self) -> int:
+        """Estimates the length of a key from the starts of a few pages."""
+        starts = self._starts[1 :: len(self._starts) // 16 + 1]
+        return sum(map(len, starts)) // max(1, len(starts))
+
+    # ---- reads ----
+
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the key's record."""
+        return self._pages[bisect_right(self._starts, key) - 1].get(key)
+
+    def get_all(self, keys: Iterable[bytes]) -> Iterator[bytes | None]:
+        return map(self.get, keys)
+
+    def _overlapping(self, start: bytes, end: bytes) -> range:
+        """Returns the indexes of the pages that may have keys of [start, end). An empty end is no bound."""
+        starts = self._starts
+        return range(bisect_right(starts, start) - 1, bisect_left(starts, end) if end else len(starts))
+
+    def items(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yields the keys of [start, end) in order, with their records. No key may change meanwhile."""
+        for at in self._overlapping(start, end):
+            page = self._pages[at]
+            for cell in _within(page, start, end):
+                yield cell[0], page.record_of(cell)
+
+    def first_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """Returns the first keys of [start, end). It decompresses nothing."""
+        cells = (
+            cell for at in self._overlapping(start, end) for cell in _within(self._pages[at], start, end)
+        )
+        return [cell[0] for cell in islice(cells, count)]
+
+    def first_items(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], list[bytes]]:
+        """Returns the first keys of `items`, and their records."""
+        found = list(islice(self.items(start, end), count))
+        return [key for key, _ in found], [record for _, record in found]
+
+    def keys_from(self, start: bytes) -> list[bytes]:
+        """Returns some of the next keys at or after `start`, in order. Empty: there are none."""
+        for at in self._overlapping(start, b""):
+            if cells := _within(self._pages[at], start, b""):
+                return [cell[0] for cell in cells]
+        return []
+
+    def first_key(self, start: bytes) -> bytes | None:
+        return next(iter(self.keys_from(start)), None)
+
+    def count_at_most(self, start: bytes, end: bytes) -> int:
+        """Returns the number of keys in [start, end), or up to two pages more."""
+        return sum([self._pages[at].key_count for at in self._overlapping(start, end)])
+
+    def middle(self, start: bytes, end: bytes) -> bytes:
+        """Returns a place that about halves the range. Empty: the range has few keys."""
+        inner = self._overlapping(start, end)[1:]
+        return self._starts[inner[len(inner) // 2]] if len(inner) >= _HALVED_PAGES_MIN else b""
+
+    def middle_key(self) -> bytes | None:
+        """Returns a key that about halves the bytes. None: there are fewer than two keys."""
+        if len(self._pages) == 1:
+            return self.keys_from(b"")[self.key_count // 2] if self.key_count > 1 else None
+        ends = list(accumulate([page.counted_bytes for page in self._pages]))
+        return self._starts[min(bisect_left(ends, self.byte_count // 2) + 1, len(ends) - 1)]
+
+    def sample(self, page_count: int, size_bytes: int) -> Iterator[tuple[bytes, int]]:
+        """Yields values of about so many pages of this moment, evenly spread, each with its stored size."""
+        for page in self._pages[:: max(1, len(self._pages) // page_count)]:
+            room = size_bytes // page_count
+            for cell in page.cells():
+                if room > 0:
+                    value = page.record_of(cell)[HEADER_BYTES : HEADER_BYTES + VALUE_BYTES.stop]
+                    room -= len(value)
+                    yield value, len(cell[3])
+
+    def first_dictionary(self) -> Dictionary | None:
+        return self._pages[0].dictionary
+
+    def image(self) -> tuple[list[bytes], list[Page]]:
+        """Returns the starts and the pages of this moment."""
+        return self._starts.copy(), self._pages.copy()
+
+    # ---- writes ----
+
+    def set(self, key: bytes, record: bytes | None) -> None:
+        """Writes a record. None removes the key."""
+        at = bisect_right(self._starts, key) - 1
+        self._replace(at, self._pages[at].with_record(key, record))
+
+    def remove(self, key: bytes) -> bytes | None:
+        """Removes a key, and returns its record."""
+        if (record := self.get(key)) is not None:
+            self.set(key, None)
+        return record
+
+    def remove_up_to(self, start: bytes, end: bytes, revision: int) -> int:
+        """Removes the records of [start, end) that are not newer than the revision. Returns how many."""
+        before = self.key_count
+        for at in reversed(self._overlapping(start, end)):
+            page = self._pages[at]
+            kept = [
+                cell
+                for cell in page.cells()
+                if cell[0] < start or b"" < end <= cell[0] or HEADER.unpack(cell[2])[1] > revision
+            ]
+            if len(kept) < page.key_count:
+                self._replace(at, page_of(kept, page.dictionary))
+        return before - self.key_count
+
+    def recompress(self, start: bytes, dictionary: Dictionary | None) -> bytes | None:
+        """Gives the page at this place the dictionary. Returns where the next one starts, if there is one."""
+        at = bisect_right(self._starts, start) - 1
+        following = self._starts[at + 1] if at + 1 < len(self._starts) else None
+        if self._pages[at].key_count and self._pages[at].dictionary is not dictionary:
+            self._replace(at, page_of(_cells_for(self._pages[at], dictionary), dictionary))
+        self._join(at)
+        return following
+
+    def _put(self, at: int, page: Page) -> Page:
+        """Keeps the counts right, and returns the page that was there."""
+        old, self._pages[at] = self._pages[at], page
+        old_bytes = old.stored_bytes()
+        self.stored_bytes += page.stored_bytes() - old_bytes
+        self.replaced_bytes += old_bytes
+        self.key_count += page.key_count - old.key_count
+        self.byte_count += page.counted_bytes - old.counted_bytes
+        self.deadlines.count += page.deadline_count - old.deadline_count
+        if page.outside is not old.outside:
+            self.outside_count += len(page.outside or ()) - len(old.outside or ())
+        if page.dictionary is not old.dictionary:
+            self.compressed_count += bool(page.dictionary) - bool(old.dictionary)
+        if page.due and page.due != old.due:
+            self.deadlines.note(page.due)
+        return old
+
+    def _insert(self, at: int, start: bytes, page: Page) -> None:
+        self._starts.insert(at, start)
+        self._pages.insert(at, _EMPTY)
+        self.stored_bytes += len(start)
+        self._replace(at, page)
+
+    def _delete(self, at: int) -> Page:
+        """The page before it takes over its range. The range of the first page goes to the second."""
+        page = self._put(at, _EMPTY)
+        del self._pages[at]
+        self.stored_bytes -= len(self._starts.pop(max(at, 1)))
+        return page
+
+    def _replace(self, at: int, page: Page) -> None:
+        """Also splits a page that is too large, and joins a small one with the next."""
+        old = self._put(at, page)
+        if (
+            page.key_count > PAGE_KEYS_MAX
+            or len(page.data) > PAGE_BYTES_MAX
+            or (page.counted_bytes > PAGE_COUNTED_BYTES_MAX and page.key_count > 1)
+        ):
+            self._split(at)
+        elif page.key_count < old.key_count:
+            self._join(at)
+
+    def _split(self, at: int) -> None:
+        page = self._put(at, _EMPTY)
+        cells, half = page.cells(), page.key_count // 2
+        self._insert(at + 1, cells[half][0], page_of(cells[half:], page.dictionary))
+        self._replace(at, page_of(cells[:half], page.dictionary))
+
+    def _join(self, at: int) -> None:
+        pages, page = self._pages, self._pages[at]
+        if not self.key_count:
+            self._put(0, _EMPTY)  # without a dictionary, which has pieces of the values
+        elif not page.key_count:
+            self._delete(at)
+        elif at + 1 < len(pages) and _fill_half_a_page(page, pages[at + 1]):
+            cells = page.cells() + _cells_for(self._delete(at + 1), page.dictionary)
+            self._replace(at, page_of(cells, page.dictionary))
+
+    # ---- building a new state ----
+
+    def append(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Adds keys behind the present ones. Raises ValueError if they are not in order."""
+        if not keys or len(keys) != len(records):
+            raise ValueError("keys and records do not pair")
+        if any(a >= b for a, b in pairwise(keys)):
+            raise ValueError("keys are not in order")
+        cells = [cell_of(key, record, None) for key, record in zip(keys, records, strict=True)]
+        step = PAGE_KEYS_MAX * 3 // 4
+        self.extend(keys[::step], [page_of(cells[at : at + step], None) for at in range(0, len(cells), step)])
+
+    def extend(self, starts: Sequence[bytes], pages: Sequence[Page]) -> None:
+        """Adds pages behind the present ones. Raises ValueError if their first key does not come later."""
+        is_first = True
+        for start, page in zip(starts, pages, strict=True):
+            if not page.key_count:
+                continue
+            if self.key_count:
+                first = page.cells()[0][0] if is_first else start
+                if is_first and first <= self._pages[-1].cells()[-1][0]:
+                    raise ValueError("keys are not in order")
+                self._insert(len(self._pages), first, page)
+            else:
+                self._replace(0, page)
+            is_first = False
+
+    def cut(self, start: bytes, end: bytes) -> Pages:
+        """Returns the keys of [start, end). Only the pages at the two bounds are not shared."""
+        part, span = Pages(), self._overlapping(start, end)
+        pages = self._pages[span.start : span.stop]
+        for at in (0, -1) if pages else ():
+            pages[at] = page_of(_within(pages[at], start, end), pages[at].dictionary)
+        part.extend(self._starts[span.start : span.stop], pages)
+        return part
+
+    def joined(self, following: Pages) -> Pages:
+        """Returns these keys and the following ones. Raises ValueError if they are in another order."""
+        whole = Pages()
+        whole.extend(self._starts, self._pages)
+        whole.extend(*following.image())
+        return whole
+
+    def shifted(self, shift_ms: int) -> Pages:
+        """Returns the same keys with later deadlines."""
+        moved = Pages()
+        moved.extend(self._starts, [page.shifted(shift_ms) for page in self._pages])
+        return moved
+
+    def free(self, count: int) -> int:
+        """Drops about `count` keys of a state that is no longer used. Returns what is left of `count`."""
+        self.deadlines = Deadlines([], [])
+        while self._pages and count > 0:
+            count -= self._pages.pop().key_count + 1
+        return count
+
+
+def _fill_half_a_page(one: Page, other: Page) -> bool:
+    """Whether the two together fill no more than that."""
+    key_count, size_bytes = one.key_count + other.key_count, len(one.data) + len(other.data)
+    return (
+        key_count <= PAGE_KEYS_MAX // 2
+        and size_bytes <= PAGE_BYTES_MAX // 2
+        and one.counted_bytes + other.counted_bytes <= PAGE_COUNTED_BYTES_MAX // 2
+    )
+
+
+def _within(page: Page, start: bytes, end: bytes) -> list[Cell]:
+    return [cell for cell in page.cells() if start <= cell[0] and (not end or cell[0] < end)]
+
+
+def _cells_for(page: Page, dictionary: Dictionary | None) -> list[Cell]:
+    if page.dictionary is dictionary:
+        return page.cells()
+    return [cell_of(key, record, dictionary) for key, record in page.items()]

@@ -1,0 +1,139 @@
+"""Trains dictionaries, and compresses each shard with one that makes its values clearly smaller.
+
+A page keeps its dictionary through writes, splits and snapshots. So a shard is examined again only when it
+has taken as many writes as it had keys, because its values may have changed their form.
+
+Invariants:
+- A dictionary is used only in the namespace on whose values it was trained, and only from feature level 7.
+- A shard that was packed anew gets a snapshot. Otherwise a restart would load its old pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from holdfast._shared.threads import in_new_thread
+
+from holdfast_node.cache.keyspace.dictionary import KEPT_SHARE_MAX, VALUE_BYTES, Dictionary, train
+from holdfast_node.feature_levels import PAGES_LEVEL
+from holdfast_node.limits import MIB
+from holdfast_node.node.node import NodeCore
+from holdfast_node.quotas.memory import HIGH_SHARE
+from holdfast_node.run_in_slices import collect_in_slices
+from holdfast_node.shard.shard import Shard
+
+CHECK_S: Final = 1.0
+SHARD_BYTES_MIN: Final = MIB
+WRITTEN_BYTES_MIN: Final = 4 * MIB
+"""Between two examinations of a shard."""
+UNCHANGED_ROUNDS: Final = 4
+"""If an examination has changed nothing, the next waits until each key could have been written this often."""
+KEY_BYTES: Final = 64
+"""About the memory of a key besides its value. A gain must be large beside that too."""
+SAMPLE_PAGES, SAMPLE_BYTES = 64, MIB // 2
+TRIAL_STEP: Final = 4
+"""One of so many values is left out of the training, to try the dictionary on."""
+
+
+class _Examination(NamedTuple):
+    """progress: as `_progress`. writes: until the next one."""
+
+    progress: int
+    writes: int
+    was_compressed: bool
+
+
+class Compression:
+    """See the module docstring."""
+
+    def __init__(self, core: NodeCore) -> None:
+        self._core = core
+        self._examined: WeakKeyDictionary[Shard, _Examination] = WeakKeyDictionary()
+
+    async def run(self) -> None:
+        """Checks the shards until it is cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            for shard in self._core.local_replicas.shards.values():
+                await self._check(shard)
+
+    async def _check(self, shard: Shard) -> None:
+        state, space = shard.state, self._core.namespaces.get(shard.entry.namespace)
+        if space is None or state.level < PAGES_LEVEL or not self._serves(shard):
+            return
+        if space.uncompressed:
+            self._examined.pop(shard, None)
+            if state.pages.compressed_count and self._has_room():
+                await self._pack(shard, None)
+        elif state.byte_count >= SHARD_BYTES_MIN and self._is_due(shard):
+            if dictionary := await self._better_dictionary(shard):
+                await self._pack(shard, dictionary)
+            writes = state.key_count * (1 if dictionary else UNCHANGED_ROUNDS)
+            self._examined[shard] = _Examination(_progress(shard), writes, state.pages.compressed_count > 0)
+
+    def _is_due(self, shard: Shard) -> bool:
+        """It is due early if it has lost its dictionary, or on a full node, which may take no more writes."""
+        state, last = shard.state, self._examined.get(shard)
+        if last is None or (last.was_compressed and not state.pages.compressed_count):
+            return True
+        writes = state.key_count // 2 if self._core.agent.memory.is_full else last.writes
+        least_writes = WRITTEN_BYTES_MIN * state.key_count // state.byte_count
+        return _progress(shard) - last.progress >= max(writes, least_writes)
+
+    def _serves(self, shard: Shard) -> bool:
+        return (
+            self._core.local_replicas.replicas.get(shard.entry.group) is shard and shard.state.sealed is None
+        )
+
+    def _has_room(self) -> bool:
+        memory = self._core.agent.memory
+        return not memory.is_full and memory.used_bytes <= HIGH_SHARE * memory.limit_bytes
+
+    async def _better_dictionary(self, shard: Shard) -> Dictionary | None:
+        """Prefers that of another shard of the namespace, because each takes memory and the CPU's cache."""
+        sampled = await collect_in_slices(shard.state.pages.sample(SAMPLE_PAGES, SAMPLE_BYTES))
+        sampled = [(value, size) for value, size in sampled if len(value) in VALUE_BYTES]
+        if not (trial := sampled[::TRIAL_STEP]):
+            return None
+        values = [value for at, (value, _) in enumerate(sampled) if at % TRIAL_STEP]
+        trained = await in_new_thread(lambda: train(values))
+        best, best_bytes = None, sum(KEY_BYTES + size for _, size in trial)
+        for candidate in filter(None, (self._used_in(shard.entry.namespace), trained)):
+            if (size_bytes := await _compressed_bytes(candidate, trial)) <= KEPT_SHARE_MAX * best_bytes:
+                best, best_bytes = candidate, size_bytes
+        return best
+
+    def _used_in(self, namespace: str) -> Dictionary | None:
+        """The map decides, because replicas of a deleted namespace of this name may still be here."""
+        groups = {entry.group for entry in self._core.routing.map.shards if entry.namespace == namespace}
+        shards = self._core.local_replicas.shards
+        used = (shard.state.pages.first_dictionary() for n, shard in shards.items() if n in groups)
+        return next(filter(None, used), None)
+
+    async def _pack(self, shard: Shard, dictionary: Dictionary | None) -> None:
+        await collect_in_slices(self._pack_steps(shard, dictionary))
+        while self._serves(shard):
+            snapshots = self._core.driver.groups[shard.entry.group].snapshots
+            if not snapshots.is_taking:
+                snapshots.replace()
+                return
+            await asyncio.sleep(CHECK_S / 10)
+
+    def _pack_steps(self, shard: Shard, dictionary: Dictionary | None) -> Iterator[None]:
+        start: bytes | None = b""
+        while start is not None and self._serves(shard) and (dictionary or self._has_room()):
+            start = shard.state.pages.recompress(start, dictionary)
+            yield
+
+
+def _progress(shard: Shard) -> int:
+    """Grows with each write. A restore adds keys without revisions."""
+    return shard.state.revision + shard.state.key_count
+
+
+async def _compressed_bytes(dictionary: Dictionary, trial: Sequence[tuple[bytes, int]]) -> int:
+    sizes = (KEY_BYTES + min(len(value), len(dictionary.compress(value))) for value, _ in trial)
+    return sum(await collect_in_slices(sizes))

@@ -1,0 +1,119 @@
+"""Turns the reports of a shard's nodes into the bound that its leader enforces.
+
+Reports are in real bytes, and budgets in counted ones. The replica that packs worst gives the ratio.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from holdfast_node.cache.policy import MemoryBound
+from holdfast_node.placement.node_messages import DiskReport, MemoryReport
+from holdfast_node.process.footprints import ShardFootprints, footprints_of
+from holdfast_node.quotas.memory import OVERWRITES_SHARE, capacity
+from holdfast_node.shard.shard import Shard
+
+SMALL_SHARDS_SHARE: Final = 1 / 64
+"""Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
+TOLERANCE: Final = 0.03
+"""A bound is not changed by less than this, because each change takes an entry."""
+
+Reports = list[tuple[int, MemoryReport | DiskReport]]
+
+
+def has_ample_room(reports: Reports, shards: Sequence[ShardFootprints]) -> bool:
+    """Whether no node is short of anything, and each has room for more than twice the largest shard.
+
+    `bound_of` then gives no shard a new bound. That is the usual case, and this check is much cheaper.
+    """
+    memory_bytes = max((shard.keys_memory_bytes for shard in shards), default=0)
+    disk_bytes = max((shard.keys_disk_bytes for shard in shards), default=0)
+    history_bytes = max((shard.history_bytes for shard in shards), default=0)
+
+    def is_ample(report: MemoryReport | DiskReport) -> bool:
+        if report.is_full or report.history_bytes_max // 2 <= history_bytes:
+            return False
+        if isinstance(report, DiskReport):
+            return not report.is_out and report.cache_bytes_max // 2 > disk_bytes
+        least_bound = min([report.cache_bytes_max, *report.cache_bounds.values()])
+        return not (report.paused_groups or report.replicas) and least_bound // 2 > memory_bytes
+
+    return all(is_ample(report) for _, report in reports)
+
+
+def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
+    """The bound that suits the memory and the disk of all nodes of the shard."""
+    state, before, group = shard.state, shard.memory_bound, shard.entry.group
+    full = next(iter([each for each in reports if each[1].is_full]), None)
+    budget, why, is_by_disk = None, "", False
+    if state.policy.eviction.evicts:
+        budgets = _cache_budgets(shard, reports)
+        node, report = reports[budgets.index(least := min(budgets))]
+        budget = _steady(max(1, least), state.byte_count, before.budget_bytes)
+        why = "" if budget is None else report.shortage(node)
+        is_by_disk = budget is not None and isinstance(report, DiskReport)
+    elif full is not None:
+        node, report = full
+        small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+        # The leader keeps its bound, so that the room which deletes make can be used immediately.
+        budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
+        why = report.shortage(node)
+    history = min([report.history_bytes_max for _, report in reports])
+    return MemoryBound(
+        budget,
+        _steady(history, state.sizes.history_bytes, before.history_bytes),
+        any(group in report.paused_groups for _, report in reports if isinstance(report, MemoryReport)),
+        why,
+        _queue_bound(shard, full[1] if full else None, shard_count),
+        is_by_disk=is_by_disk,
+        why_no_overwrites="" if state.policy.eviction.evicts else _why_no_overwrites(group, reports),
+    )
+
+
+def _why_no_overwrites(group: int, reports: Reports) -> str:
+    """Overwrites stop only where a node relies on compression, and new values have used up its reserve."""
+    for node, report in reports:
+        if (
+            isinstance(report, MemoryReport)
+            and report.kept_bytes >= OVERWRITES_SHARE * report.keys_bytes_max
+            and report.unpacked_kept_bytes > capacity(report.limit_bytes)
+            and (replica := report.replica(group))
+            and replica.is_compressed
+        ):
+            return f"{report.shortage(node)}. Even an overwrite may need more, because values are compressed"
+    return ""
+
+
+def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
+    """The budget at which an evicting shard takes all the memory, or disk space, that each report allows."""
+    counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
+    footprints = footprints_of(shard)
+
+    def budget(report: MemoryReport | DiskReport) -> int:
+        if isinstance(report, DiskReport):
+            return report.cache_bytes_max * counted // footprints.keys_disk_bytes
+        ratio = counted / (footprints.keys_memory_bytes + 1)
+        # A smaller replica packs better, or is behind. Its ratio must not empty the cache.
+        replica = report.replica(shard.entry.group)
+        if replica and replica.memory_bytes > footprints.keys_memory_bytes:
+            ratio = min(ratio, (replica.counted_bytes + 1) / (replica.memory_bytes + 1))
+        return int(report.cache_bound(namespace) * ratio)
+
+    return [budget(report) for _, report in reports]
+
+
+def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:
+    """On a full node, queues stop growing like the keys that are never evicted."""
+    if full is None or not shard.state.queues:
+        return None
+    small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+    largest = max(queue.byte_count for queue in shard.state.queues.values())
+    return (shard.memory_bound.queue_bytes if shard.is_leader else None) or max(largest, small, 1)
+
+
+def _steady(bound: int, size: int, before: int | None) -> int | None:
+    """A bound that changes rarely. None: the size is far below it."""
+    if before is not None and abs(bound - before) <= TOLERANCE * before:
+        return before
+    return bound if 2 * size >= bound else None

@@ -1,0 +1,28 @@
+"""Tells the log and the probes how far a node has come in loading its snapshots."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+log = logging.getLogger(__name__)
+
+REPORT_EVERY_S: Final = 2.0
+_LOADING: Final = "the node is starting: it loads its data"
+
+
+class StartProgress:
+    """text: why the node is not ready."""
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self.text = _LOADING
+        self._monotonic = monotonic
+        self._reported_at = monotonic()
+
+    def note(self, done: int, total: int) -> None:
+        """Reports that so many chunks have been read, unless the last report is recent."""
+        if (now := self._monotonic()) >= self._reported_at + REPORT_EVERY_S:
+            percent = 100 * done // max(total, done, 1)
+            self._reported_at, self.text = now, f"{_LOADING}, and has read {percent} % of its snapshots"
+            log.info("node.loading percent=%d", percent)

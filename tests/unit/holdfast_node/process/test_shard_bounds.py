@@ -1,0 +1,110 @@
+"""Nodes admit by their real memory, which depends on how well each of them compresses."""
+
+import random
+
+import pytest
+from holdfast.errors import HoldfastError, Reason
+from holdfast_node.limits import MIB
+from holdfast_node.placement.node_messages import MemoryReport, ReplicaMemory
+from holdfast_node.process.shard_bounds import bound_of
+from holdfast_node.quotas.memory import capacity
+
+from tests.unit.holdfast_node.cache.keyspace.test_pages import trained
+from tests.unit.holdfast_node.cores import SOURCE
+from tests.unit.holdfast_node.kept_cores import KeptCores
+
+LIMIT, SIZE = 4 * MIB, 8000
+FITTING = capacity(LIMIT) // SIZE
+"""About so many values fit without compression."""
+
+
+def small_cluster(compressing=(1, 2, 3), level=7, eviction="noevict"):
+    """The nodes that do not lead are small. compressing: 1 is the leader."""
+    cluster = KeptCores(placement=True, level=level, eviction=eviction)
+    cluster.write(b"a")
+    cluster.world.run_for(2)
+    nodes = sorted(cluster.on(), key=lambda node: node is not cluster.led())
+    for at in compressing:
+        nodes[at - 1].hosted(SOURCE).state.pages.recompress(b"", trained(1))
+    cluster.limit(LIMIT, *(node.number for node in nodes[1:]))
+    return cluster
+
+
+def written(cluster, count, value_of=bytes):
+    """Returns how many values were taken before the first refusal."""
+    for number in range(count):
+        outcome = cluster.write(b"k%d" % number, value=value_of(SIZE))
+        if reason := outcome.reason if isinstance(outcome, HoldfastError) else outcome.error:
+            assert reason == Reason.OUT_OF_SPACE
+            return number
+        cluster.world.run_for(0.1)
+    return count
+
+
+def fullest_bytes(cluster):
+    return max(node.hosted(SOURCE).state.pages.stored_bytes for node in cluster.on())
+
+
+def test_overwrites_that_compress_worse_are_refused_before_a_node_is_over_its_capacity():
+    cluster = small_cluster()
+    assert written(cluster, 2 * FITTING) == 2 * FITTING
+
+    assert FITTING / 2 < written(cluster, 2 * FITTING, random.Random(1).randbytes) < FITTING
+    assert fullest_bytes(cluster) <= capacity(LIMIT)
+
+
+def test_data_that_fits_without_compression_can_always_be_overwritten():
+    cluster, count = small_cluster(), FITTING * 7 // 8
+    assert written(cluster, count) == count
+
+    for seed in (1, 2):
+        assert written(cluster, count, random.Random(seed).randbytes) == count
+
+
+@pytest.mark.parametrize("eviction", ["noevict", "clock"])
+def test_the_follower_that_packs_worst_bounds_the_shard(eviction):
+    cluster = small_cluster(compressing=(1, 2), eviction=eviction)
+
+    written(cluster, 2 * FITTING)
+
+    assert capacity(LIMIT) / 2 < fullest_bytes(cluster) <= capacity(LIMIT)
+
+
+def test_until_the_upgrade_is_finalized_only_what_an_old_node_could_load_is_admitted():
+    assert written(small_cluster(level=6), 2 * FITTING) < FITTING
+
+
+def test_an_image_counts_the_pages_that_were_replaced_until_it_is_released():
+    cluster = small_cluster(compressing=())
+    written(cluster, 10)
+    state = cluster.led().hosted(SOURCE).state
+    image = state.freeze()
+    assert state.pinned_bytes == 0
+
+    written(cluster, 10)
+    assert 10 * SIZE <= state.pinned_bytes < 11 * SIZE
+
+    image.release()
+    assert state.pinned_bytes == 0
+
+
+def test_a_follower_that_waits_for_its_snapshot_does_not_empty_a_compressed_cache():
+    cluster = small_cluster(eviction="clock")
+    written(cluster, 50)
+    shard = cluster.led().hosted(SOURCE)
+    empty = ReplicaMemory(SOURCE, 0, 0, 0, is_compressed=False)
+    report = MemoryReport(LIMIT, cache_bytes_max=shard.state.sizes.memory_bytes + 1, replicas=(empty,))
+
+    assert bound_of(shard, [(3, report)], 1).budget_bytes >= shard.state.byte_count
+
+
+def test_a_recovery_keeps_the_values_compressed():
+    cluster = small_cluster()
+    written(cluster, 50)
+    state = cluster.led().hosted(SOURCE).state
+
+    recovered, steps = state.recovered(b"", b"", 1000)
+    list(steps)
+
+    assert recovered.get(b"k7") == (bytes(SIZE), 1000, 0)
+    assert recovered.pages.stored_bytes == state.pages.stored_bytes < SIZE
