@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import random
 import resource
 import subprocess
 import sys
@@ -36,10 +37,15 @@ REPORT_S = 10
 RLIMITS = {"data": resource.RLIMIT_DATA, "as": resource.RLIMIT_AS}
 
 
+def random_value_of(key: str) -> bytes:
+    """A key names the size of its value."""
+    return random.Random(key).randbytes(int(key.partition("/")[0]))
+
+
 def value_of(key: str) -> bytes:
-    """A key names the size of its value, and the value repeats the key."""
+    """As long as `random_value_of`, but it can be compressed to a quarter."""
     size = int(key.partition("/")[0])
-    return (key.encode() * (size // len(key) + 1))[:size]
+    return random.Random(key).randbytes(size // 4).ljust(size)
 
 
 class Run:
@@ -51,6 +57,7 @@ class Run:
         self.offered_bytes = 0
         self.outcomes: Counter[str] = Counter()
         self.kept: list[str] = []
+        self.overwritten: set[str] = set()
         self.peaks = dict.fromkeys(cluster.nodes, 0)
         self.slowest_read_s = 0.0
         self._numbers = itertools.count()
@@ -97,7 +104,7 @@ class Run:
         while self.offered_bytes < share * self.options.gib * 1024 * MIB:  # noqa: ASYNC110 - a plain count
             await asyncio.sleep(0.1)
 
-    async def put(self, client: holdfast.Client, keys: list[str]) -> list[str]:
+    async def put(self, client: holdfast.Client, keys: list[str], value_of=value_of) -> list[str]:
         """Returns the keys that were acknowledged."""
         try:
             outcomes = list(await client.put_many({key: value_of(key) for key in keys}, timeout_s=TIMEOUT_S))
@@ -145,12 +152,25 @@ class Run:
         self.say("the backup is complete")
         await self.offered(1)
 
+    async def overwrite(self, client: holdfast.Client) -> None:
+        """Replaces the kept values by random ones. The nodes must refuse that before it fills them."""
+
+        async def write() -> None:
+            for at in starts:
+                self.overwritten.update(await self.put(client, self.kept[at : at + step], random_value_of))
+
+        step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
+        starts = iter(range(0, len(self.kept), step))
+        await asyncio.gather(*(write() for _ in range(WRITERS)))
+        self.say(f"{len(self.overwritten)} values were overwritten by random ones")
+
     async def check(self, client: holdfast.Client) -> None:
         step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
         for at in range(0, len(self.kept), step):
             keys = self.kept[at : at + step]
             for key, found in zip(keys, await client.get_many(keys, timeout_s=TIMEOUT_S), strict=True):
-                assert found.value == value_of(key), f"{key} is lost"
+                expected = random_value_of(key) if key in self.overwritten else value_of(key)
+                assert found.value == expected, f"{key} is lost"
         self.say("all acknowledged keys are there")
         await asyncio.to_thread(self.cluster.wait_ready)
         await asyncio.to_thread(eventually, self.cluster.digests_agree, "equal replicas", 10 * TIMEOUT_S)
@@ -172,6 +192,8 @@ class Run:
                 await self.disturb(self.cluster.nodes[3])
                 for task in tasks:
                     task.cancel()
+            if self.options.overwrite:
+                await self.overwrite(kept)
             await self.check(kept)
 
 
@@ -216,6 +238,7 @@ def main() -> int:
         "--sizes", type=int, nargs="+", default=[100, 1024, 100 * 1024, MIB], help="of values, in turns"
     )
     parser.add_argument("--budget", default="1GiB", help="of the evicting namespace")
+    parser.add_argument("--overwrite", action="store_true", help="at the end, write random values over all")
     with TemporaryDirectory() as folder:
         return int(not run(Path(folder), parser.parse_args()))
 
