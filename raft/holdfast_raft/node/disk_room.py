@@ -115,6 +115,11 @@ class DiskRoom:
         return self._lacking > 0 or self._wal.disk_full
 
     @property
+    def snapshots_bytes(self) -> int:
+        """The size of the latest snapshots of all groups."""
+        return sum(each.last for each in self._sizes.values())
+
+    @property
     def shortage(self) -> str:
         """What a full disk lacks, where, and how to fix it. '': it is not full."""
         if self._wal.disk_full or not self._lacking:
@@ -253,7 +258,7 @@ class DiskRoom:
         return sum(len(data) for tail in tails for _, _, data in tail)
 
     def _stored_bytes(self) -> int:
-        return self._wal.size_bytes + self._wal.spare_bytes + sum(each.last for each in self._sizes.values())
+        return self._wal.size_bytes + self._wal.spare_bytes + self.snapshots_bytes
 
     def _unused_bytes(self) -> int:
         """The free space and the reserve, with the snapshots that are being written."""

@@ -50,7 +50,7 @@ class LogRetention:
         for job in (free_job, wal.retry_space_job() if wal.disk_full or lacks_spare else None):
             if job is not None:
                 self._wal_thread(job, self._ended)
-        pins = wal.pins() if wal.over_budget or room.is_tight else ()
+        pins = wal.pins() if wal.over_budget(room.snapshots_bytes) or room.is_tight else ()
         for number in dict.fromkeys((*room.shrunk(), *room.take_waiting(), *pins)):
             log = self._groups.get(number) or self._copies.get(number)
             if log is not None:

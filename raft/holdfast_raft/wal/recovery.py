@@ -21,7 +21,8 @@ class WalOptions:
 
     Attributes:
         segment_bytes: size of a segment. One record may use a quarter of it.
-        segments_max, total_bytes_max: above either limit, groups should take a snapshot (`Wal.over_budget`).
+        segments_max: above it, groups should take a snapshot, unless the WAL is small beside their states.
+        total_bytes_max: above it, they should in any case (`Wal.over_budget`).
     """
 
     segment_bytes: int = 64 << 20

@@ -78,6 +78,7 @@ __all__ = ["Created", "RecoveredGroup", "SyncJob", "Wal", "WalDamaged", "WalOpti
 FOLDER = "wal"
 _COMPACT_BELOW = 16  # an oldest segment with less than 1/16 of live entries is emptied by copying them
 _COMPACT_SLICE_BYTES = 64 * 1024  # copied in one call, to keep the loop responsive
+_SNAPSHOT_BYTES_PER_LOG_BYTE = 6
 _KEPT, _KEPT_FROM_VITAL = 8, 32  # parts of the last segment that entries leave free
 _WAL_ID_BYTES = 16
 _SMALL_BODY_BYTES = 16  # limit for all records that change a group's state, except creation records
@@ -378,11 +379,15 @@ class Wal:
         """Number of segments in use, without the spare."""
         return len(self._segments)
 
-    @property
-    def over_budget(self) -> bool:
-        """Whether the groups in the oldest segment should take snapshots now, as the WAL is too large."""
+    def over_budget(self, snapshots_bytes: int = 0) -> bool:
+        """Whether the groups in the oldest segment should take snapshots now, as the WAL is too large.
+
+        snapshots_bytes: of all groups. With a fixed budget, a load would write the square of its size.
+        """
         options = self._options
-        return len(self._segments) > options.segments_max or self.size_bytes > options.total_bytes_max
+        is_worth_it = self.size_bytes * _SNAPSHOT_BYTES_PER_LOG_BYTE >= snapshots_bytes
+        is_long = len(self._segments) > options.segments_max
+        return (is_long and is_worth_it) or self.size_bytes > options.total_bytes_max
 
     def pins(self) -> dict[int, int]:
         """The groups with live entries in the oldest segment, and about how many bytes. Largest first."""

@@ -199,12 +199,12 @@ def test_the_groups_that_keep_the_oldest_segment_are_reported(disk):
     append(wal, 1, group=2, first=1)
     assert wal.pins() == {}
     append(wal, 5)
-    assert not wal.over_budget
+    assert not wal.over_budget()
 
     append(wal, 110, group=2, first=2)
     sync(wal)
 
-    assert wal.over_budget
+    assert wal.over_budget()
     assert list(wal.pins()) == [2, 1]
     assert wal.pins()[1] == 5 * 144
 
@@ -213,12 +213,25 @@ def test_the_limit_in_bytes_counts_too(disk):
     """`total_bytes_max` limits the WAL whatever the number of segments."""
     wal = started(disk, WalOptions(segment_bytes=4096, segments_max=100, total_bytes_max=8192))
     append(wal, 20)
-    assert not wal.over_budget
+    assert not wal.over_budget()
 
     append(wal, 60, first=26)
     sync(wal)
 
-    assert wal.over_budget
+    assert wal.over_budget()
+
+
+def test_beside_large_snapshots_the_wal_may_grow_up_to_its_limit_in_bytes(disk):
+    wal = started(disk, WalOptions(segment_bytes=4096, segments_max=1, total_bytes_max=16384))
+    append(wal, 60)
+    sync(wal)
+    assert wal.over_budget(snapshots_bytes=wal.size_bytes)
+    assert not wal.over_budget(snapshots_bytes=10 * wal.size_bytes)
+
+    append(wal, 120, first=66)
+    sync(wal)
+
+    assert wal.over_budget(snapshots_bytes=10 * wal.size_bytes)
 
 
 def test_few_remaining_entries_are_copied_forward(disk):
