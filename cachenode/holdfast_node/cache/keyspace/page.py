@@ -24,6 +24,7 @@ from holdfast_node.cache.keyspace.dictionary import KEPT_SHARE_MAX, VALUE_BYTES,
 from holdfast_node.cache.keyspace.record import (
     HEADER_BYTES,
     NO_DEADLINE,
+    RECORD_OVERHEAD,
     deadline_of,
     key_of,
     mark_of,
@@ -34,10 +35,14 @@ from holdfast_node.limits import KEY_OVERHEAD_BYTES
 
 INSIDE_BYTES_MAX: Final = 1024
 OUTSIDE: Final = 1 << 15
+_COMPRESSED_MIN, _COMPRESSED_MAX = VALUE_BYTES[0], VALUE_BYTES[-1]
 _SLOTS_MAX: Final = 128
 _SLOT: Final = struct.Struct(f"<HHH{HEADER_BYTES}s")
 _WIDTH: Final = _SLOT.size
 _slot_at: Final = _SLOT.unpack_from
+_pack_slot: Final = _SLOT.pack
+_DEADLINE: Final = slice(-len(NO_DEADLINE), None)
+_TAGS: Final = [bytes([tag]) for tag in range(256)]
 # By the number of slots to read:
 _body_sizes: Final = [struct.Struct("<" + f"H{_WIDTH - 2}x" * n).unpack_from for n in range(_SLOTS_MAX)]
 _deadlines: Final = [struct.Struct("<" + f"{_WIDTH - 8}xQ" * n).unpack_from for n in range(_SLOTS_MAX)]
@@ -46,6 +51,9 @@ assert VALUE_BYTES.stop <= OUTSIDE, "a form must hold the size of a compressed v
 
 Cell = tuple[bytes, int, bytes, bytes]
 """A key as its page stores it: the key, the form, the header, and the stored value."""
+
+Found = tuple[int, int, int, int, bytes]
+"""Where a page has a key: its index, the start and end of its body, its form and its header."""
 
 
 class Page(Struct, frozen=True, gc=False, eq=False):
@@ -67,12 +75,9 @@ class Page(Struct, frozen=True, gc=False, eq=False):
     dictionary: Dictionary | None = None
     shift_ms: int = 0
 
-    def stored_bytes(self) -> int:
-        """Returns the size of its content, after compression."""
-        size_bytes = len(self.data) + len(self.due)
-        if outside := self.outside:
-            size_bytes += sum(map(len, outside)) + sum(map(len, outside.values()))
-        return size_bytes
+    def outside_bytes(self) -> int:
+        outside = self.outside or {}
+        return sum(map(len, outside)) + sum(map(len, outside.values()))
 
     def shifted(self, shift_ms: int) -> Page:
         """Returns the same keys with later deadlines."""
@@ -96,8 +101,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         ]
         return page_of(cells, self.dictionary)
 
-    def _find(self, key: bytes) -> tuple[int, int, int, int, bytes] | None:
-        """Returns the key's index, the start and end of its body, its form and its header."""
+    def find(self, key: bytes) -> Found | None:
         data, count, tag = self.data, self.key_count, crc32(key) & 255
         index = data.find(tag, 0, count)
         while index >= 0:
@@ -108,10 +112,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
             index = data.find(tag, index + 1, count)
         return None
 
-    def get(self, key: bytes) -> bytes | None:
-        """Returns the key's record."""
-        if (found := self._find(key)) is None:
-            return None
+    def record_at(self, key: bytes, found: Found) -> bytes:
         _, start, end, form, header = found
         stored = self.outside[key] if self.outside and form & OUTSIDE else self.data[start + len(key) : end]
         record = self.record_of((key, form, header, stored)) if form else header + stored
@@ -141,39 +142,53 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         """Returns all keys in order, with their records."""
         return [(cell[0], self.record_of(cell)) for cell in self.cells()]
 
-    def with_record(self, key: bytes, record: bytes | None) -> Page:
-        """Returns the page in which the key has this record, or is absent."""
+    def with_record(self, key: bytes, found: Found | None, record: bytes | None) -> Page:
+        """Returns the page in which the key has this record, or is absent. found: as `find` returns it."""
         if self.shift_ms:
-            return page_of(self.cells(), self.dictionary).with_record(key, record)
-        data, count, due, outside = self.data, self.key_count, self.due, self.outside
-        new_count, counted_bytes, deadline_count = count, self.counted_bytes, self.deadline_count
-        if (found := self._find(key)) is None:
+            unshifted = page_of(self.cells(), self.dictionary)
+            return unshifted.with_record(key, unshifted.find(key), record)
+        data, due, outside = self.data, self.due, self.outside
+        count = new_count = self.key_count
+        counted_bytes, deadline_count = self.counted_bytes, self.deadline_count
+
+        # The old record no longer counts.
+        if found is None:
             index = after = count
             start = end = len(data)
+            was_first_due = False
         else:
             index, start, end, form, header = found
-            after, new_count = index + 1, count - 1
-            deadline_count -= not header.endswith(NO_DEADLINE)
+            after = index + 1
             stored_bytes = end - start - len(key)
             if outside and form & OUTSIDE:
                 outside = outside.copy()
                 stored_bytes = len(outside.pop(key)) - HEADER_BYTES
+            new_count -= 1
             counted_bytes -= len(key) + (form & ~OUTSIDE or stored_bytes) + KEY_OVERHEAD_BYTES
-        was_first_due = due and due[8:] == key
+            deadline_count -= header[_DEADLINE] != NO_DEADLINE
+            was_first_due = bool(due) and key_of(due) == key
+
+        # The new one counts, and has an item for each column.
         tag = slot = body = b""
         if record is not None:
             _, form, header, stored = cell_of(key, record, self.dictionary)
             if form & OUTSIDE:
                 outside, stored = {**(outside or {}), key: stored}, b""
+            tag = _TAGS[crc32(key) & 255]
             body = key + stored
-            tag, slot = (crc32(key) & 255).to_bytes(), _SLOT.pack(len(body), len(key), form, header)
+            slot = _pack_slot(len(body), len(key), form, header)
             new_count += 1
-            counted_bytes += len(key) + len(record) - HEADER_BYTES + KEY_OVERHEAD_BYTES
-            if not header.endswith(NO_DEADLINE):
+            counted_bytes += len(key) + len(record) + RECORD_OVERHEAD
+            if header[_DEADLINE] != NO_DEADLINE:
                 deadline_count += 1
-                due = min(due, mark_of(key, header)) if due else mark_of(key, header)
-        before_slot, before_body = data[after : count + _WIDTH * index], data[count + _WIDTH * after : start]
-        data = b"".join((data[:index], tag, before_slot, slot, before_body, body, data[end:]))
+                mark = mark_of(key, header)
+                if not due or mark < due:
+                    due = mark
+
+        view = memoryview(data)  # slices of bytes would each need an allocation as large as they are
+        before_slot = view[after : count + _WIDTH * index]
+        before_body = view[count + _WIDTH * after : start]
+        data = b"".join((data[:index], tag, before_slot, slot, before_body, body, view[end:]))
         if was_first_due:
             due = _first_mark(data, new_count) if deadline_count else b""
         return Page(data, new_count, counted_bytes, deadline_count, due, outside or None, self.dictionary)
@@ -182,7 +197,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
 def cell_of(key: bytes, record: bytes, dictionary: Dictionary | None) -> Cell:
     """Compresses the record's value if that pays."""
     header, size = record[:HEADER_BYTES], len(record) - HEADER_BYTES
-    if dictionary is not None and size in VALUE_BYTES:
+    if dictionary is not None and _COMPRESSED_MIN <= size <= _COMPRESSED_MAX:
         stored = dictionary.compress(record[HEADER_BYTES:])
         if len(stored) <= KEPT_SHARE_MAX * size:
             if len(stored) <= INSIDE_BYTES_MAX:
@@ -212,9 +227,9 @@ def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
             body = key + stored
             counted_bytes += len(key) + (form or len(stored))
         tags.append(crc32(key) & 255)
-        slots.append(_SLOT.pack(len(body), len(key), form, header))
+        slots.append(_pack_slot(len(body), len(key), form, header))
         bodies.append(body)
-        if not header.endswith(NO_DEADLINE):
+        if header[_DEADLINE] != NO_DEADLINE:
             marks.append(mark_of(key, header))
     data = b"".join((tags, *slots, *bodies))
     return Page(

@@ -18,7 +18,7 @@ from itertools import accumulate, islice, pairwise
 
 from holdfast_node.cache.keyspace.dictionary import VALUE_BYTES, Dictionary
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.page import Cell, Page, cell_of, page_of
+from holdfast_node.cache.keyspace.page import Cell, Found, Page, cell_of, page_of
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 
 PAGE_KEYS_MAX = 48
@@ -42,8 +42,8 @@ class Pages:
     """
 
     __slots__ = (
-        "_pages", "_starts", "byte_count", "compressed_count", "deadlines", "key_count", "outside_count",
-        "replaced_bytes", "stored_bytes",
+        "_at", "_found", "_key", "_pages", "_starts", "byte_count", "compressed_count", "deadlines",
+        "key_count", "outside_count", "replaced_bytes", "stored_bytes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -51,6 +51,10 @@ class Pages:
         self.key_count = self.byte_count = self.stored_bytes = self.replaced_bytes = 0
         self.compressed_count = self.outside_count = 0
         self.deadlines = Deadlines(self._starts, self._pages)
+        # The last lookup, until any page changes. Nearly every write follows a read of its key.
+        self._key: bytes | None = None
+        self._at = 0
+        self._found: Found | None = None
 
     def __repr__(self) -> str:
         return f"<Pages keys={self.key_count} bytes={self.byte_count} pages={len(self._pages)}>"
@@ -68,7 +72,11 @@ class Pages:
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the key's record."""
-        return self._pages[bisect_right(self._starts, key) - 1].get(key)
+        self._key = key
+        self._at = at = bisect_right(self._starts, key) - 1
+        page = self._pages[at]
+        self._found = found = page.find(key)
+        return None if found is None else page.record_at(key, found)
 
     def get_all(self, keys: Iterable[bytes]) -> Iterator[bytes | None]:
         return map(self.get, keys)
@@ -144,8 +152,11 @@ class Pages:
 
     def set(self, key: bytes, record: bytes | None) -> None:
         """Writes a record. None removes the key."""
-        at = bisect_right(self._starts, key) - 1
-        self._replace(at, self._pages[at].with_record(key, record))
+        at, found = self._at, self._found
+        if key is not self._key:
+            at = bisect_right(self._starts, key) - 1
+            found = self._pages[at].find(key)
+        self._replace(at, self._pages[at].with_record(key, found, record))
 
     def remove(self, key: bytes) -> bytes | None:
         """Removes a key, and returns its record."""
@@ -179,18 +190,24 @@ class Pages:
     def _put(self, at: int, page: Page) -> Page:
         """Keeps the counts right, and returns the page that was there."""
         old, self._pages[at] = self._pages[at], page
-        old_bytes = old.stored_bytes()
-        self.stored_bytes += page.stored_bytes() - old_bytes
-        self.replaced_bytes += old_bytes
+        self._key = None
+        self.stored_bytes += len(page.data) - len(old.data)
+        self.replaced_bytes += len(old.data)
         self.key_count += page.key_count - old.key_count
         self.byte_count += page.counted_bytes - old.counted_bytes
-        self.deadlines.count += page.deadline_count - old.deadline_count
         if page.outside is not old.outside:
+            old_bytes = old.outside_bytes()
+            self.stored_bytes += page.outside_bytes() - old_bytes
+            self.replaced_bytes += old_bytes
             self.outside_count += len(page.outside or ()) - len(old.outside or ())
         if page.dictionary is not old.dictionary:
             self.compressed_count += bool(page.dictionary) - bool(old.dictionary)
-        if page.due and page.due != old.due:
-            self.deadlines.note(page.due)
+        if page.deadline_count != old.deadline_count:
+            self.deadlines.count += page.deadline_count - old.deadline_count
+        if page.due != old.due:
+            self.stored_bytes += len(page.due) - len(old.due)
+            if page.due:
+                self.deadlines.note(page.due)
         return old
 
     def _insert(self, at: int, start: bytes, page: Page) -> None:

@@ -49,7 +49,9 @@ def check(pages, expected):
     due = by_deadline(expected)
     assert (pages.deadlines.count, pages.deadlines.earliest()) == (len(due), due[0][0] if due else None)
     starts, held = pages.image()
-    assert pages.stored_bytes == sum(map(len, starts)) + sum(page.stored_bytes() for page in held)
+    assert pages.stored_bytes == sum(map(len, starts)) + sum(
+        len(page.data + page.due) + page.outside_bytes() for page in held
+    )
     assert pages.compressed_count == sum(page.dictionary is not None for page in held)
     for page in held:
         assert bool(expected) <= page.key_count <= pages_module.PAGE_KEYS_MAX
