@@ -27,6 +27,8 @@ PAGE_BYTES_MAX = 8 << 10
 PAGE_COUNTED_BYTES_MAX = 128 << 10
 """Unless it has only one key. A page must fit a chunk of a snapshot, and be read in one step."""
 _HALVED_PAGES_MIN = 64
+_WEIGHED_PAGES_MAX = 512
+"""A leader reports the middle of each of its shards every few seconds."""
 _EMPTY = Page()
 
 
@@ -128,8 +130,9 @@ class Pages:
         """Returns a key that about halves the bytes. None: there are fewer than two keys."""
         if len(self._pages) == 1:
             return self.keys_from(b"")[self.key_count // 2] if self.key_count > 1 else None
-        ends = list(accumulate([page.counted_bytes for page in self._pages]))
-        return self._starts[min(bisect_left(ends, self.byte_count // 2) + 1, len(ends) - 1)]
+        step = len(self._pages) // _WEIGHED_PAGES_MAX + 1
+        ends = list(accumulate([page.counted_bytes for page in self._pages[::step]]))
+        return self._starts[step * min(bisect_left(ends, ends[-1] // 2) + 1, len(ends) - 1)]
 
     def sample(self, page_count: int, size_bytes: int) -> Iterator[tuple[bytes, int]]:
         """Yields values of about so many pages of this moment, evenly spread, each with its stored size."""
