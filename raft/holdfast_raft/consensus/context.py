@@ -221,6 +221,10 @@ class GroupContext(Protocol):
         """Requests a turn in which the group only commits and applies entries: `advance`."""
         ...
 
+    def apply_in_time(self, group: GroupView, apply: Callable[[], None]) -> None:
+        """Calls `apply` if this turn has time left. If not, a later turn calls the group's `advance`."""
+        ...
+
     def mark_unsent(self, group: GroupView) -> None:
         """Requests a turn in which the group only sends entries: `replicate`."""
         ...

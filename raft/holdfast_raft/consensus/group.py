@@ -515,7 +515,7 @@ class Group:
             if leadership is not None:
                 self._commit(leadership)
             if engine.commit_index > engine.applied_index:
-                self._apply()
+                self._node.apply_in_time(self, self._apply)
             if self._recall.noted < engine.applied_index:
                 self._recall.applied(self.journal, engine.applied_index)
         except Exception as error:  # noqa: BLE001 - it is logged

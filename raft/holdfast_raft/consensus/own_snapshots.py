@@ -46,7 +46,7 @@ class OwnSnapshots:
     Attributes:
         position: of the latest durable snapshot; the start of the log while there is none.
         is_wanted: one is to be taken in the next turn in which that is possible.
-        is_unreadable: there is no readable snapshot, so one is taken even at the same position.
+        is_unfit: the latest is missing, unreadable or badly packed, so one is taken even at its position.
         has_failed: the last one could not be written.
     """
 
@@ -56,7 +56,7 @@ class OwnSnapshots:
         journal = group.journal
         self.position = LogPosition(journal.base_index, journal.term_at(journal.base_index) or 0)
         self.is_wanted = self.has_failed = False
-        self.is_unreadable = self.latest() is None
+        self.is_unfit = self.latest() is None
         self._packing = 0.0  # the size of the latest snapshot, divided by its estimate
         self._frozen_bytes = 0  # the estimate for the one that is being taken
         self._credit_bytes = 0
@@ -113,7 +113,7 @@ class OwnSnapshots:
 
     def replace(self) -> None:
         """Requests a snapshot even at the position of the latest, which is unreadable or badly packed."""
-        self.is_unreadable = True
+        self.is_unfit = True
         self.want()
 
     def keep_entries_after(self, index: int | None) -> None:
@@ -167,7 +167,7 @@ class OwnSnapshots:
         group = self._group
         index = group.applied_index
         term = group.journal.term_at(index)
-        if term is None or index < self.position.index + (not self.is_unreadable):
+        if term is None or index < self.position.index + (not self.is_unfit):
             self._in_steps(self._trim_memory())  # the limits may have fallen since the last one
             return
         if not self._node.room.claim(group.id):
@@ -197,7 +197,7 @@ class OwnSnapshots:
             self._node.room.release(group.id, error)
             return
         self.position = LogPosition(taking.index, taking.term)
-        self.is_unreadable = False
+        self.is_unfit = False
         price = EARLY_PRICE * size_bytes if self._is_early else 0
         self._credit_bytes = min(self._credit_bytes - price, self._applied_bytes)
         self._packing, self._is_early = size_bytes / max(1, self._frozen_bytes), False

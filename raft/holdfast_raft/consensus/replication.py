@@ -272,7 +272,7 @@ class Replication:
             self._node.mark(group)  # one chunk a turn
 
     def _replace_snapshot(self, progress: Progress) -> None:
-        self._snapshots.is_unreadable = self._snapshots.is_wanted = True
+        self._snapshots.is_unfit = self._snapshots.is_wanted = True
         progress.back_off()
 
     def take_snapshot_reply(self, peer: int, reply: SnapshotReply) -> None:

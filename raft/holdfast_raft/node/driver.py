@@ -29,6 +29,7 @@ from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.reads.leases import Leases
 from holdfast_raft.consensus.reads.read_index import ReadRounds
+from holdfast_raft.node.apply_queue import ApplyQueue
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
@@ -149,6 +150,7 @@ class Driver:
     def _begin_without_marks(self) -> None:
         self._marked: dict[int, GroupView] = {}  # for a whole turn
         self._log_marked: dict[int, GroupView] = {}  # to commit and apply
+        self._apply_queue = ApplyQueue(self.clock, self.wake_soon)
         self._unsent: dict[int, GroupView] = {}  # to send entries
         self._unsynced: dict[int, GroupView] = {}  # to learn of the next sync
 
@@ -321,6 +323,9 @@ class Driver:
         if not self._in_turn:
             self.wake_soon()
 
+    def apply_in_time(self, group: GroupView, apply: Callable[[], None]) -> None:
+        self._apply_queue.run(group, apply)
+
     def mark_unsent(self, group: GroupView) -> None:
         self._unsent[group.id] = group
         if not self._in_turn:
@@ -482,6 +487,7 @@ class Driver:
             heapq.heappop(timers)[2]()
         if now >= self._next_tick:
             self._tick(now)
+        self._apply_queue.begin_turn()
         if self._marked or self._log_marked or self._unsent:
             self._run_groups()
         self._copies.turn()
