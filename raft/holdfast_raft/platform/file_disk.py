@@ -21,7 +21,7 @@ from pathlib import Path
 
 from holdfast_raft.platform import operating_system
 from holdfast_raft.platform.disk_errors import NO_ROOM
-from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval
+from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval, keep_while_open
 
 GONE = "gone"
 """Folder for files that are being removed."""
@@ -173,7 +173,9 @@ class FileDisk:
 
     def open(self, path: str) -> RealFile:
         full = self.root / path
-        return RealFile(os.open(full, os.O_RDWR | os.O_CLOEXEC), full)
+        descriptor = os.open(full, os.O_RDWR | os.O_CLOEXEC)
+        keep_while_open(descriptor)
+        return RealFile(descriptor, full)
 
     def rename(self, old: str, new: str) -> None:
         self._to_change(old).replace(self.root / new)

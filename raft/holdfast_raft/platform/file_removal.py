@@ -6,8 +6,8 @@ sync waits for it. If the file is truncated step by step, no sync is delayed by 
 limits its deletion rate for the same reason (delete_scheduler.cc).
 
 Invariants:
-- A file that is being removed has already lost its old name, so nothing reads it. One that has another
-  name, a hard link, keeps its content.
+- A file that is being removed has already lost its old name, and stays whole for as long as it is open
+  (`keep_while_open`). One that has another name, a hard link, keeps its content.
 - The next process removes the files that are left when this one ends.
 
 Small files are deleted directly. The caller makes the removal of a name durable (`Disk.sync_dir`).
@@ -15,6 +15,8 @@ Small files are deleted directly. The caller makes the removal of a name durable
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import logging
 import os
 import queue
@@ -28,6 +30,14 @@ LARGE_BYTES = 4 << 20
 STEP_BYTES = 1 << 20
 STEP_EVERY = 0.01
 """In seconds. 100 MiB a second, several times the growth rate of a node's log."""
+RETRY_EVERY = 0.05
+"""In seconds, for a file that is still open."""
+
+
+def keep_while_open(descriptor: int) -> None:
+    """Puts off the removal of this file's content until the descriptor is closed."""
+    with contextlib.suppress(BlockingIOError):  # it has been removed since it was opened, so reads will fail
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 class FileRemoval:
@@ -61,6 +71,9 @@ class FileRemoval:
             path = self._waiting.get()
             try:
                 _shrink(path)
+            except BlockingIOError:
+                time.sleep(RETRY_EVERY)
+                self._waiting.put(path)
             except OSError as problem:
                 logger.warning("%s could not be removed, the next start will try again: %s", path, problem)
 
@@ -69,8 +82,10 @@ class FileRemoval:
 
 
 def _shrink(path: Path) -> None:
+    """Raises BlockingIOError if the file is still open."""
     if path.stat().st_nlink == 1:
         with path.open("r+b", buffering=0) as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             for size in range(file.seek(0, os.SEEK_END) - STEP_BYTES, 0, -STEP_BYTES):
                 file.truncate(size)
                 time.sleep(STEP_EVERY)

@@ -96,3 +96,20 @@ def test_removing_a_missing_file_fails(tmp_path):
     """Large files behave like small ones here, because the caller has made a mistake."""
     with pytest.raises(FileNotFoundError):
         FileDisk(tmp_path).unlink("x")
+
+
+def test_a_removed_file_stays_whole_for_its_reader_and_holds_up_no_other(tmp_path, steps):
+    """A follower may still be receiving a snapshot when the next one replaces it."""
+    disk = FileDisk(tmp_path)
+    large(disk, "read")
+    large(disk, "other")
+    reader = disk.open("read")
+
+    disk.unlink("read")
+    disk.unlink("other")
+
+    steps.get(timeout=30)
+    assert reader.size() == LARGE_BYTES + STEP_BYTES
+    reader.close()
+    steps.get(timeout=30)
+    assert disk.names(GONE) == []
