@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from contextlib import closing
 from pathlib import Path
 
 import holdfast
@@ -78,3 +79,30 @@ def test_a_namespace_with_many_shards_takes_only_its_share_of_a_follower(tmp_pat
         }
     finally:
         cluster.close()
+
+
+def test_a_backup_that_fits_only_compressed_is_restored(tmp_path: Path) -> None:
+    """The node has room for 70 MiB, of which another namespace leaves about 4."""
+    values = {f"k{number}": b"%8000d" % number for number in range(7000)}
+    with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
+        node, command = cluster.nodes[1], Holdfast(cluster.endpoints)
+        node.config.write_text(
+            f'memory_limit_bytes = "256MiB"\n{node.config.read_text()}eviction = "noevict"\n'
+        )
+        cluster.start(init=True)
+        with_client(cluster, lambda client: client.put_many(values, timeout_s=60))
+        command.json("backup", "create", str(tmp_path / "backups"))
+        eventually(
+            lambda: 0 < command.json("namespace", "show", "default")["memory_bytes"] < 2 << 20, "compression"
+        )
+        created = command.json(
+            "namespace", "create", "large", "--noevict", "--no-compression", "--replicas", "1"
+        )
+        assert created["compression"] is False
+        with holdfast.connect_blocking(cluster.endpoints, namespace="large", timeout_s=60) as client:
+            client.put_many({f"k{number}": VALUE for number in range(65)})
+
+        command.json("backup", "restore", str(tmp_path / "backups"), "-n", "default", "--as", "copy")
+
+        with holdfast.connect_blocking(cluster.endpoints, namespace="copy", timeout_s=60) as client:
+            assert {item.key.decode(): item.value for item in client.scan()} == values
