@@ -377,7 +377,7 @@ class NodeParts:
             latest = filter(None, map(self._driver.store.latest, self._driver.known_groups()))
             chunk_count = sum(info.chunk_count for info in latest)
             for done, _ in enumerate(self._core.opening()):
-                progress.note(done, chunk_count)
+                progress.note("snapshots", done, chunk_count)
                 await asyncio.sleep(0)  # keep answering probes
             self._survivor.resume()
             return
@@ -388,9 +388,9 @@ class NodeParts:
             wal.end_sync(job)
         directory.replicas_made(wal.wal_id.hex())
 
-    async def caught_up(self) -> None:
+    async def caught_up(self, progress: StartProgress) -> None:
         """Returns when the replicas have applied all entries that are known to be committed."""
-        await self._node.caught_up()
+        await self._node.caught_up(progress)
 
     async def report_start(self) -> None:
         """Returns when systemd has been told that the node serves."""
@@ -426,7 +426,7 @@ class NodeParts:
 
     # ---- ports ------------------------------------------------------------------------
 
-    async def meet_peers(self) -> None:
+    async def meet_peers(self, progress: StartProgress) -> None:
         """Connects to the other nodes. Raises SecondProcessError if another process has this identity."""
         holder = await self._transport.find_other_process(waits_for_all=self._directory.is_blank)
         if self.displaced is not None:
@@ -434,7 +434,7 @@ class NodeParts:
         if holder:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
         await self._open_peer_port()
-        self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open))
+        self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open, progress))
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), self._address_updates.run(), self._reachability.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]

@@ -45,6 +45,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import is_catching_up
 from holdfast_node.placement.node_messages import DiskReport, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
+from holdfast_node.process.start_progress import REPORT_EVERY_S, StartProgress
 from holdfast_node.quotas.tenants.tenants import Tenants
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
@@ -333,7 +334,7 @@ class NodeStats:
             return group.has_quorum()
         return self._gate.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
 
-    async def caught_up(self) -> None:
+    async def caught_up(self, progress: StartProgress) -> None:
         """Returns when every replica has applied the entries that were known to be committed at its start.
 
         The loop keeps running: it answers probes, votes and handles signals.
@@ -343,7 +344,12 @@ class NodeStats:
         for group in behind:
             waits.append(asyncio.get_running_loop().create_future())
             group.wait_applied(group.commit_index, float("inf"), waits[-1].set_result)
-        await asyncio.gather(*waits)
+        spans = [(group, group.applied_index, group.commit_index) for group in behind]
+        replayed = asyncio.gather(*waits)
+        while not replayed.done():
+            await asyncio.wait([replayed], timeout=REPORT_EVERY_S)
+            done = sum(min(group.applied_index, last) - first for group, first, last in spans)
+            progress.note("log", done, sum(last - first for _, first, last in spans))
 
     def _has_ended(self, group: int) -> bool:
         """Whether the replica is sealed: its targets serve, and it will be removed."""

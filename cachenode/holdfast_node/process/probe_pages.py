@@ -8,10 +8,14 @@ from holdfast._shared.http.pages import METRICS_TYPE, Page
 
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics
+from holdfast_node.process.start_progress import StartProgress
 
 
 def probe_pages(
-    metrics: Metrics, facts: Callable[[], health.NodeFacts], is_open: Callable[[], bool]
+    metrics: Metrics,
+    facts: Callable[[], health.NodeFacts],
+    is_open: Callable[[], bool],
+    progress: StartProgress,
 ) -> dict[str, Callable[[], Page]]:
     """By path. is_open: whether the main port is open. The node is not ready before that."""
 
@@ -21,7 +25,7 @@ def probe_pages(
 
     def readiness() -> Page:
         if not is_open():
-            return health.starting_pages()["/readyz"]()
+            return health.starting_pages(lambda: progress.text)["/readyz"]()
         found = health.assess(facts())
         return health.page(found, found.ready)
 

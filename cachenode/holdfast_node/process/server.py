@@ -140,14 +140,15 @@ async def _run_member(
     async with contextlib.AsyncExitStack() as stack:
         with _refusing(config):
             config, directory = await _open_directory(config, stack, machine)
+            progress = StartProgress(system.monotonic)
             with machine.reporter.loading():
-                server = await _started(config, directory, disk, fatal, stack, stopping, machine)
+                server = await _started(config, directory, disk, fatal, stack, stopping, machine, progress)
         started()
         if machine.reporter.is_heard:
             keep_running(stack, server.report_start())
         stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
-        if await _is_first(server.caught_up(), stopping):
+        if await _is_first(server.caught_up(progress), stopping):
             with _refusing(config):
                 await server.serve()
             log.info(
@@ -204,6 +205,7 @@ async def _started(
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
     machine: Machine,
+    progress: StartProgress,
 ) -> NodeParts:
     # Before all else that can fail, so that a node that never gets ready counts its attempts.
     diary = Diary(directory, system, installed_version(), machine.new_thread)
@@ -211,7 +213,6 @@ async def _started(
     stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
     tls = NodeCertificates(config) if config.tls is not None else None
     check_free(config.address)
-    progress = StartProgress(system.monotonic)
     http = HttpServer(health.starting_pages(lambda: progress.text), tls)
     stack.push_async_callback(http.close)
     await http.start(*split_address("http_address", config.http_address))
@@ -230,7 +231,7 @@ async def _started(
         config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
     )
     await server.open_replicas(progress)
-    await server.meet_peers()
+    await server.meet_peers(progress)
     return server
 
 

@@ -1,4 +1,4 @@
-"""Tells the log and the probes how far a node has come in loading its snapshots."""
+"""Tells the log and the probes how far a node has come in loading its snapshots and replaying its log."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ class StartProgress:
         self._monotonic = monotonic
         self._reported_at = monotonic()
 
-    def note(self, done: int, total: int) -> None:
-        """Reports that so many chunks have been read, unless the last report is recent."""
+    def note(self, part: str, done: int, total: int) -> None:
+        """Reports that so much of "snapshots" or "log" has been read, unless the last report is recent."""
         if (now := self._monotonic()) >= self._reported_at + REPORT_EVERY_S:
             percent = 100 * done // max(total, done, 1)
-            self._reported_at, self.text = now, f"{_LOADING}, and has read {percent} % of its snapshots"
-            log.info("node.loading percent=%d", percent)
+            self._reported_at, self.text = now, f"{_LOADING}, and has read {percent} % of its {part}"
+            log.info("node.loading part=%s percent=%d", part, percent)

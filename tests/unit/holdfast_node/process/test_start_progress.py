@@ -1,4 +1,4 @@
-"""What a node says while it loads its snapshots."""
+"""What a node says while it loads its data."""
 
 import logging
 
@@ -10,7 +10,7 @@ def test_only_a_long_start_reports_its_progress(caplog):
     progress = StartProgress(iter([0, 1, 2, 3]).__next__)
 
     for done in (1, 2, 3):
-        progress.note(done, 4)
+        progress.note("log", done, 4)
 
-    assert caplog.messages == ["node.loading percent=50"]
-    assert "has read 50 %" in progress.text
+    assert caplog.messages == ["node.loading part=log percent=50"]
+    assert "has read 50 % of its log" in progress.text
