@@ -13,6 +13,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import random
 import tempfile
 import threading
 import time
@@ -125,6 +126,19 @@ def filled(
     return names
 
 
+def varied(document: Document, rng: random.Random) -> bytes:
+    """Gives a document other values, times and request ids. Equal documents would compress far too well."""
+    record = document.record
+    settings = {name: rng.choice(SETTINGS[name]) for name in sorted(SETTINGS)}
+    record.desired.json = record.reported.json = dumps(settings)
+    labels = LABELS | {"floor": str(rng.randrange(10)), "room": str(rng.randrange(1000))}
+    record.labels.json = dumps(dict(sorted(labels.items())))
+    record.created_ms -= rng.randrange(10_000)
+    for receipt in record.receipts:
+        receipt.id = rng.getrandbits(64)
+    return document.encoded()
+
+
 def memory(fleet: Fleet, options) -> None:
     """The document is that of a real device: created, synced, and three times changed and reported."""
     side, client = fleet.side, fleet.client
@@ -138,9 +152,12 @@ def memory(fleet: Fleet, options) -> None:
     del document.record.receipts[:-2]  # the others are more than a minute old in real life
     size = sum(len(dumps(document.values(name))) for name in SECTIONS)
     before = [rss_bytes(node.pid) for node in side.nodes]
-    filled(client, count, document.encoded())
+    rng = random.Random(1)
+    for first in range(0, count, BATCH):
+        numbers = range(first, min(count, first + BATCH))
+        client.put_many({f"lamp-{number:07}": varied(document, rng) for number in numbers})
     side.come_to_rest()
-    assert client.devices.get(f"lamp-{count - 1:07}").labels == LABELS
+    assert client.devices.get(f"lamp-{count - 1:07}").labels.keys() == LABELS.keys()
     grown = [round((rss_bytes(node.pid) - at) / count) for node, at in zip(side.nodes, before, strict=True)]
     print(
         f"{fleet.name}: JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B"

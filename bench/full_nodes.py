@@ -1,8 +1,9 @@
 """Offers three nodes far more than their memory holds: `python -m bench.full_nodes`.
 
 Writers fill an evicting and a non-evicting namespace while a reader runs. Halfway one node is killed. It is
-started again after another tenth, and a backup is made after seven tenths. At the end every acknowledged key
-of the non-evicting namespace is read back, the replicas are compared, and the largest values are deleted.
+started again after another tenth, and a backup is made after seven tenths. At the end, eight clients read
+the largest values at once, every acknowledged key of the non-evicting namespace is read back, the replicas
+are compared, and the largest values are deleted.
 The exit status is 1 if a node ends by itself or passes its cap, a read or the backup fails, a key is lost,
 replicas differ, or the deletes make no room.
 """
@@ -31,6 +32,7 @@ from tests.integration.process_cluster import NodeProcess, ProcessCluster, event
 
 WRITERS = 4
 """For each namespace."""
+LARGE_READERS = 8
 BATCH_KEYS = 2000
 TIMEOUT_S = 30.0
 REPORT_S = 10
@@ -164,6 +166,16 @@ class Run:
         await asyncio.gather(*(write() for _ in range(WRITERS)))
         self.say(f"{len(self.overwritten)} values were overwritten by random ones")
 
+    async def read_large(self) -> None:
+        """Asks for far more at once than a full node can hold in responses."""
+        size = max(self.options.sizes)
+        keys = [key for key in self.kept if key.startswith(f"{size}/")][: 64 * MIB // size]
+        async with holdfast.connect(
+            self.cluster.endpoints, namespace="kept", timeout_s=10 * TIMEOUT_S
+        ) as client:
+            assert all(await client.get_many(keys))
+            assert all(await asyncio.gather(*map(client.get, keys[:BATCH_KEYS])))
+
     async def check(self, client: holdfast.Client) -> None:
         step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
         for at in range(0, len(self.kept), step):
@@ -194,6 +206,7 @@ class Run:
                     task.cancel()
             if self.options.overwrite:
                 await self.overwrite(kept)
+            await asyncio.gather(*(self.read_large() for _ in range(LARGE_READERS)))
             await self.check(kept)
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import hashlib
 import random
 import subprocess
@@ -168,6 +169,7 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=25_000_000)
     parser.add_argument("--replicas", type=int, choices=(1, 3), default=3)
     options = parser.parse_args()
+    gc.set_threshold(200_000)  # or scans of the calls in flight take CPU from the nodes
     with TemporaryDirectory() as folder, running(Path(folder), nodes=options.replicas) as cluster:
         uvloop.run(measure(cluster, options.keys))
 
