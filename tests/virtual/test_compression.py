@@ -37,7 +37,8 @@ async def test_compressed_values_survive_a_power_loss_and_are_unpacked_on_reques
     await cluster.nodes[1].ready()
     assert await content(client) == values(1)
 
-    await cluster.ask("SetNamespace", name="default", uncompressed=True)
+    admin = await cluster.admin_client()
+    assert not (await admin.change_namespace("default", compression=False)).compression
     assert await real_share(cluster) > 0.9
     assert await content(client) == values(1)
 
@@ -74,3 +75,14 @@ async def test_a_namespace_that_is_emptied_and_refilled_is_compressed_again(clus
         await client.put_many(values(1))
         assert await real_share(cluster) < 0.3
         await client.delete_range(prefix="k")
+
+
+@with_cluster(1)
+async def test_a_document_counts_for_less_than_its_json_so_that_a_full_namespace_still_takes_it(cluster):
+    """Stored plainly it would suit a dictionary better, but count for more than in release 0.5.0."""
+    await (await cluster.admin_client()).change_namespace("default", eviction="noevict")
+    client, settings = await cluster.client(), {f"setting_{number}": "automatic" for number in range(20)}
+    await client.devices.update("lamp", settings)
+    await client.devices.sync("lamp", None, settings)
+
+    assert len((await client.get("lamp")).value) < len(str(settings))

@@ -23,7 +23,7 @@ from holdfast_node.cache.keyspace.record import counted_bytes
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE
+from holdfast_node.quotas.memory import CRITICAL_SHARE, HIGH_SHARE, PINNED_SHARE
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -140,10 +140,10 @@ class BackupService:
         """Whether the node uses more than this share of its memory, and the image pins much of it."""
         memory = self._core.agent.memory
         is_high = memory.used_bytes > used_share * memory.limit_bytes
-        return is_high and image.pinned_bytes > memory.limit_bytes * BUFFER_SHARE / READERS_MAX
+        return is_high and image.pinned_bytes > memory.limit_bytes * PINNED_SHARE
 
     async def _end_when_full(self, image: Image, sending: asyncio.Timeout) -> None:
-        while not self._is_pressed(image, HIGH_SHARE + BUFFER_SHARE):  # noqa: ASYNC110 - reports wake nobody
+        while not self._is_pressed(image, CRITICAL_SHARE):  # noqa: ASYNC110 - reports wake nobody
             await asyncio.sleep(MEMORY_CHECK_S)
         sending.reschedule(0)
 

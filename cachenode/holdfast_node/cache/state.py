@@ -585,7 +585,7 @@ class State:
     def digest(self) -> str:
         """SHA-256 over the logical state, in hexadecimal.
 
-        Takes about 1 us a key. For large shards use an image's `digest_steps`.
+        Takes a few us a key. For large shards use an image's `digest_steps`.
         """
         image = self.freeze()
         try:

@@ -127,7 +127,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_namespace_memory_bytes",
         "gauge",
         ("namespace",),
-        "Memory of the keys and queues of the shards that this node leads, after compression.",
+        "Estimated memory of the keys and queues of the shards that this node leads, after compression.",
     ),
     Described(
         "holdfast_namespace_budget_bytes",

@@ -25,6 +25,10 @@ RESUME_SHARE: Final = 0.98
 """A full node stays full down to this share of the level at which it became full."""
 BUFFER_SHARE: Final = 1 / 16
 """Of the limit: for all histories, and again for all logs."""
+CRITICAL_SHARE: Final = HIGH_SHARE + BUFFER_SHARE
+"""Of the limit. Beyond it, backups and digests end if they pin many old pages."""
+PINNED_SHARE: Final = BUFFER_SHARE / 4
+"""Of the limit: what counts as many."""
 COPIES_BYTES_MAX: Final = 512 * MIB
 """Two shards of the size at which they are split."""
 OVERWRITES_SHARE: Final = 15 / 16

@@ -81,8 +81,8 @@ const (
 	ListReplicasRequest_DIGESTS_UNSPECIFIED ListReplicasRequest_Digests = 0
 	// Omits the digests, so the call takes a few milliseconds however much is stored.
 	ListReplicasRequest_DIGESTS_OMITTED ListReplicasRequest_Digests = 1
-	// Waits for the digests, which takes about a second per million keys, so set a long deadline. Cancelling the call
-	// stops the computation.
+	// Waits for the digests, which takes a few seconds per million keys, so set a long deadline. Cancelling the call
+	// stops the computation. A node that runs out of memory meanwhile leaves the digests empty.
 	ListReplicasRequest_DIGESTS_INCLUDED ListReplicasRequest_Digests = 2
 )
 
@@ -3995,8 +3995,8 @@ type Namespace struct {
 	// If true, nodes do not compress its values. Otherwise they may train a dictionary, which can keep pieces of values
 	// that were deleted since. Needs feature level 7, below which no values are compressed.
 	Uncompressed bool `protobuf:"varint,28,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
-	// Output only: the memory that one replica of each shard takes for keys and queues, after compression. `bytes` is
-	// the logical size. 0 if a node of an earlier release leads a shard.
+	// Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes`
+	// is the logical size. 0 if a node of an earlier release leads a shard.
 	MemoryBytes   uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

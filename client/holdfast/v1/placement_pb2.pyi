@@ -361,8 +361,8 @@ class ListReplicasRequest(_message.Message):
         DIGESTS_OMITTED: ListReplicasRequest._Digests.ValueType  # 1
         """Omits the digests, so the call takes a few milliseconds however much is stored."""
         DIGESTS_INCLUDED: ListReplicasRequest._Digests.ValueType  # 2
-        """Waits for the digests, which takes about a second per million keys, so set a long deadline. Cancelling the call
-        stops the computation.
+        """Waits for the digests, which takes a few seconds per million keys, so set a long deadline. Cancelling the call
+        stops the computation. A node that runs out of memory meanwhile leaves the digests empty.
         """
 
     class Digests(_Digests, metaclass=_DigestsEnumTypeWrapper): ...
@@ -373,8 +373,8 @@ class ListReplicasRequest(_message.Message):
     DIGESTS_OMITTED: ListReplicasRequest.Digests.ValueType  # 1
     """Omits the digests, so the call takes a few milliseconds however much is stored."""
     DIGESTS_INCLUDED: ListReplicasRequest.Digests.ValueType  # 2
-    """Waits for the digests, which takes about a second per million keys, so set a long deadline. Cancelling the call
-    stops the computation.
+    """Waits for the digests, which takes a few seconds per million keys, so set a long deadline. Cancelling the call
+    stops the computation. A node that runs out of memory meanwhile leaves the digests empty.
     """
 
     @_typing.final
@@ -2150,8 +2150,8 @@ class Namespace(_message.Message):
     that were deleted since. Needs feature level 7, below which no values are compressed.
     """
     memory_bytes: _builtins.int
-    """Output only: the memory that one replica of each shard takes for keys and queues, after compression. `bytes` is
-    the logical size. 0 if a node of an earlier release leads a shard.
+    """Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes`
+    is the logical size. 0 if a node of an earlier release leads a shard.
     """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:

@@ -18,6 +18,7 @@ class KeptCore(Core):
     """A node with a keeper. It is its own data directory."""
 
     limit_bytes = 1 << 40
+    used_bytes = 0
     hints: Mapping[str, Mapping[int, int]] = {}
 
     def start(self) -> None:
@@ -33,7 +34,7 @@ class KeptCore(Core):
         check()
 
     def measure(self, _least_bytes: int) -> Use:
-        return Use(0, self.limit_bytes)
+        return Use(self.used_bytes, self.limit_bytes)
 
     def read_by_node(self, name, _kind):
         return dict(self.hints.get(name, {}))

@@ -35,7 +35,9 @@ POLLED_LAG_MAX = 1000
 class DigestComputer:
     """Computes one digest at a time."""
 
-    def __init__(self, *, background: bool = False) -> None:
+    def __init__(self, has_room: Callable[[], bool], *, background: bool = False) -> None:
+        """has_room: whether the node can afford the old pages that frozen states keep."""
+        self._has_room = has_room
         if background:
             self._slices = Slices(system.monotonic, rest_factor=BACKGROUND_REST_FACTOR)
         else:
@@ -45,10 +47,10 @@ class DigestComputer:
     async def compute(
         self, image: Image | PlacementImage, is_wanted: Callable[[], bool] = lambda: True
     ) -> str:
-        """The digest of a frozen state, which is then released. Empty: `is_wanted` has become false."""
+        """The digest of a frozen state, which is then released. Empty: it is unwanted, or has no room."""
         try:
             async with self._one_at_a_time:
-                steps = takewhile(lambda _: is_wanted(), image.digest_steps())
+                steps = takewhile(lambda _: is_wanted() and self._has_room(), image.digest_steps())
                 return "".join(await self._slices.collect(steps))  # all but the last item are empty
         finally:
             image.release()

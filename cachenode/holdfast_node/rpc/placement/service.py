@@ -22,6 +22,7 @@ from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import is_catching_up
+from holdfast_node.quotas.memory import CRITICAL_SHARE, PINNED_SHARE
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -77,9 +78,15 @@ class PlacementService:
         self.admin = PlacementAdmin(context, core, leader, forwarder)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._usage = UsageCalls(context, core, forwarder)
-        self._digests = DigestComputer()
-        self._background_digests = DigestComputer(background=True)
+        self._digests = DigestComputer(self._has_room_for_images)
+        self._background_digests = DigestComputer(self._has_room_for_images, background=True)
         self._polled_digests = PolledDigests(self._digests)
+
+    def _has_room_for_images(self) -> bool:
+        memory, shards = self._core.agent.memory, self._core.local_replicas.shards.values()
+        if memory.used_bytes <= CRITICAL_SHARE * memory.limit_bytes:
+            return True
+        return sum(shard.state.pinned_bytes for shard in shards) <= PINNED_SHARE * memory.limit_bytes
 
     def methods(self) -> list[Method]:
         """What the ports serve. Features add their rules with rpc/guards.py."""

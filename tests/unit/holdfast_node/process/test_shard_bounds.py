@@ -8,6 +8,7 @@ from holdfast_node.limits import MIB
 from holdfast_node.placement.node_messages import MemoryReport, ReplicaMemory
 from holdfast_node.process.shard_bounds import bound_of
 from holdfast_node.quotas.memory import capacity
+from holdfast_raft.snapshots.transfer import SnapshotCapture
 
 from tests.unit.holdfast_node.cache.keyspace.test_pages import trained
 from tests.unit.holdfast_node.cores import SOURCE
@@ -108,3 +109,46 @@ def test_a_recovery_keeps_the_values_compressed():
 
     assert recovered.get(b"k7") == (bytes(SIZE), 1000, 0)
     assert recovered.pages.stored_bytes == state.pages.stored_bytes < SIZE
+
+
+@pytest.mark.parametrize(("is_reported", "is_full"), [(True, False), (False, True)])
+def test_writes_that_a_follower_has_not_reported_count_as_uncompressed(is_reported, is_full):
+    cluster = small_cluster()
+    leader = cluster.led()
+    shard, follower = leader.hosted(SOURCE), leader.number % 3 + 1
+    before = shard.group.applied_index
+    written(cluster, 10)
+    applied = shard.group.applied_index if is_reported else before
+    replica = ReplicaMemory(SOURCE, applied, SIZE, SIZE, is_compressed=True)
+    report = MemoryReport(LIMIT, keys_bytes_max=9 * SIZE, kept_bytes=SIZE, replicas=(replica,))
+
+    receive, leader.core.receive_memory = leader.core.receive_memory, lambda *_: None
+    receive(follower, report)
+    cluster.world.run_for(0.5)
+
+    assert (f"node {follower} has no memory" in shard.memory_bound.why) == is_full
+
+
+def test_near_the_limit_writes_wait_for_a_snapshot_that_pins_many_pages(monkeypatch):
+    """Small writes make a short log, but each replaces a whole page."""
+    cluster = KeptCores(placement=True, level=7, eviction="noevict")
+    for number in range(400):
+        cluster.write(b"k%03d" % number, value=bytes(1000))
+    leader = cluster.led()
+    group = leader.hosted(SOURCE).group
+    leader.used_bytes = LIMIT * 9 // 10
+    cluster.limit(LIMIT, leader.number)
+    cluster.write(b"k000")
+    monkeypatch.setattr(SnapshotCapture, "wants_turn", False)
+    group.want_snapshot()
+    cluster.world.run_for(0.5)
+    assert not leader.hosted(SOURCE).memory_bound.is_paused
+
+    leader.used_bytes = 0
+    cluster.world.run_for(0.5)
+    for number in range(0, 400, 4):
+        cluster.write(b"k%03d" % number)
+    leader.used_bytes = LIMIT * 9 // 10
+    cluster.world.run_for(0.5)
+
+    assert leader.hosted(SOURCE).memory_bound.is_paused

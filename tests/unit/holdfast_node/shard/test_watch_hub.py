@@ -272,6 +272,19 @@ def test_a_revision_is_never_split_over_batches(monkeypatch: pytest.MonkeyPatch)
     assert [piece.revision for piece in receiver.batches if piece.events] == list(range(1, 9))
 
 
+def test_a_watcher_that_does_not_read_holds_only_a_piece_of_the_history() -> None:
+    """The history is compressed, so each watcher has its own copy of what it replays."""
+    stage = Stage()
+    for number in range(100):
+        stage.write(b"%d" % number, value=bytes(watch_hub.REPLAY_BYTES // 10))
+    receiver = stage.watch(point=0)
+    stage.hub.turn()
+
+    assert len(receiver.watcher.backlog) <= 10
+    stage.settle(receiver)
+    assert len(receiver.events) == 100
+
+
 def test_an_event_is_encoded_once_for_equal_options() -> None:
     """A thousand watchers of a key cost one encoding for each combination of options."""
     stage = Stage()

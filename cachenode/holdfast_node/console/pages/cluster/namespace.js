@@ -175,7 +175,7 @@ function RealSize({ name }) {
   const found = isOld ? undefined : data?.namespaces?.find((each) => each.name === name);
   if (!found?.memoryBytes) return null;
   const size = atLeast(found.uncountedShards, format.bytes(Number(found.memoryBytes)));
-  return html`<p class="muted">Limits count the logical size. One replica really takes ${size} of memory.</p>`;
+  return html`<p class="muted">Limits count the logical size. One replica takes about ${size} of memory.</p>`;
 }
 
 function Limits({ row }) {

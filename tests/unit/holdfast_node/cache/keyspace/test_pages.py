@@ -128,3 +128,22 @@ def test_a_dictionary_shrinks_values_and_goes_with_the_last_of_them():
 def test_a_damaged_dictionary_is_refused(dictionaries):
     with pytest.raises(ValueError, match="damaged"):
         Dictionary(dictionaries[1].data[:20])
+
+
+def test_a_write_finds_its_key_although_the_page_has_changed_since_the_key_was_read():
+    pages, key = Pages(), b"b"
+    for each in (b"a", key):
+        pages.set(each, RECORD)
+    pages.get(key)
+
+    pages.set(b"a", None)
+    pages.set(key, RECORD + b"new")
+
+    check(pages, {key: RECORD + b"new"})
+
+
+def test_the_middle_of_many_pages_halves_their_bytes_and_not_their_keys():
+    pages, sizes = Pages(), [230] * 15_000 + [30] * 45_000
+    pages.append([b"%06d" % n for n in range(len(sizes))], [pack_record(0, 1, 0, bytes(n)) for n in sizes])
+
+    assert pages.cut(b"", pages.middle_key()).byte_count == pytest.approx(pages.byte_count / 2, rel=0.05)

@@ -86,7 +86,7 @@ def test_a_caller_that_leaves_stops_the_computation() -> None:
     """Its state is released, and the next caller gets a digest. Meanwhile the loop does other work."""
 
     async def main() -> str:
-        computer, endless = DigestComputer(), EndlessImage()
+        computer, endless = DigestComputer(lambda: True), EndlessImage()
         left = asyncio.create_task(computer.compute(endless))  # type: ignore[arg-type]
         await endless.began.wait()
         left.cancel()
