@@ -37,7 +37,7 @@ QUIET_S = 2.0
 async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[Comparison]]:
     """Compares all groups. Waits up to `wait_s` for nodes that do not answer or are at another index.
 
-    The time that nodes need for their digests does not count, because it depends on their data.
+    The time that nodes need for their first digests does not count, because it depends on their data.
     """
     seen: dict[int, list[NodeReplica]] = {}  # by group, those with a digest
     until = time.monotonic() + wait_s
@@ -53,7 +53,8 @@ async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[
                 if any(_compare(shard, seen).state == "unknown" for shard in batch):
                     began = time.monotonic()
                     _add(seen, await _digests(admin, overview, batch))
-                    until += time.monotonic() - began
+                    if attempt <= ATTEMPTS_MIN:  # a node without memory for digests fails every attempt
+                        until += time.monotonic() - began
                 pending = [shard for shard in pending if _compare(shard, seen).state == "unknown"]
             if not pending or (is_late and (attempt >= ATTEMPTS_MIN or not complete)):
                 return overview, [_compare(shard, seen) for shard in overview.groups]

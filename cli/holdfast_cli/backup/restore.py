@@ -31,13 +31,13 @@ from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, rights
 from holdfast_cli.backup.manifest import Manifest, pieces
-from holdfast_cli.backup.patience import patiently, repeatable
+from holdfast_cli.backup.patience import PATIENCE_TIMEOUTS, patiently, repeatable
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
 from holdfast_cli.progress_display import Show
 
 WRITES_IN_FLIGHT = 4
-FULL_RETRIES, FULL_PAUSE_S = 20, 0.5
+FULL_PAUSE_S = 0.5
 """Nodes compress a new shard a few seconds after its first keys, so they may be full only until then."""
 REVISIONS_AFTER_BACKUP = 1 << 32
 """More than a shard has used between a backup and its loss. It counts if this machine's clock is behind."""
@@ -316,15 +316,15 @@ class _Steps:
                 return keys
 
     async def _write(self, name: str, records: pb.Records, stamp_ms: int, revision: int) -> None:
-        retries = FULL_RETRIES
+        patience_s = PATIENCE_TIMEOUTS * self._admin.timeout_s
         while records.places:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
                 end, _ = await patiently(self._admin, send)
             except HoldfastError as problem:
-                if problem.reason is not Reason.OUT_OF_SPACE or not retries:
+                if problem.reason is not Reason.OUT_OF_SPACE or patience_s <= 0:
                     raise
-                retries -= 1
+                patience_s -= FULL_PAUSE_S
                 await asyncio.sleep(FULL_PAUSE_S)
                 continue
             records = _within(records, KeyRange(end, b"")) if end else pb.Records()

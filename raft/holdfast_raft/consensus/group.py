@@ -506,7 +506,13 @@ class Group:
                 self._owes_apply = True
 
     def advance(self) -> None:
-        """Commits what a majority has, and applies what is committed."""
+        """Commits what a majority has, and applies what is committed, in this turn or a later one.
+
+        Both wait together: a leader with unapplied commits has no proven age, and must not hand over.
+        """
+        self._node.apply_in_time(self, self._commit_and_apply)
+
+    def _commit_and_apply(self) -> None:
         if self.stopped:
             return
         engine, leadership = self.engine, self.leadership
@@ -515,7 +521,7 @@ class Group:
             if leadership is not None:
                 self._commit(leadership)
             if engine.commit_index > engine.applied_index:
-                self._node.apply_in_time(self, self._apply)
+                self._apply()
             if self._recall.noted < engine.applied_index:
                 self._recall.applied(self.journal, engine.applied_index)
         except Exception as error:  # noqa: BLE001 - it is logged

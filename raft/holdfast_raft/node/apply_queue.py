@@ -4,6 +4,7 @@ Each group bounds its own time too. But under a bulk load, dozens of them togeth
 until the followers start elections.
 
 Invariant: groups that had to wait go first in the next turn, in their order, and the first always gets time.
+A vital group never waits.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class ApplyQueue:
 
     def run(self, group: GroupView, apply: Callable[[], None]) -> None:
         """As `GroupContext.apply_in_time`."""
-        if not self._has_time:
+        if not (self._has_time or group.is_vital):
             self._waiting[group.id] = group
             self._request_turn()
             return

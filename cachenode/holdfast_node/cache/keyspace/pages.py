@@ -27,8 +27,8 @@ PAGE_BYTES_MAX = 8 << 10
 PAGE_COUNTED_BYTES_MAX = 128 << 10
 """Unless it has only one key. A page must fit a chunk of a snapshot, and be read in one step."""
 _HALVED_PAGES_MIN = 64
-_WEIGHED_PAGES_MAX = 512
-"""A leader reports the middle of each of its shards every few seconds."""
+_SAMPLED_PAGES_MAX = 256
+"""For the figures that a leader keeps reporting for each of its shards."""
 _EMPTY = Page()
 
 
@@ -121,6 +121,12 @@ class Pages:
         """Returns the number of keys in [start, end), or up to two pages more."""
         return sum([self._pages[at].key_count for at in self._overlapping(start, end)])
 
+    def count_about(self, start: bytes, end: bytes) -> int:
+        """As `count_at_most`, but a large range is estimated from a sample."""
+        span = self._overlapping(start, end)
+        sampled = span[:: len(span) // _SAMPLED_PAGES_MAX + 1]
+        return sum([self._pages[at].key_count for at in sampled]) * len(span) // max(1, len(sampled))
+
     def middle(self, start: bytes, end: bytes) -> bytes:
         """Returns a place that about halves the range. Empty: the range has few keys."""
         inner = self._overlapping(start, end)[1:]
@@ -130,7 +136,7 @@ class Pages:
         """Returns a key that about halves the bytes. None: there are fewer than two keys."""
         if len(self._pages) == 1:
             return self.keys_from(b"")[self.key_count // 2] if self.key_count > 1 else None
-        step = len(self._pages) // _WEIGHED_PAGES_MAX + 1
+        step = len(self._pages) // _SAMPLED_PAGES_MAX + 1
         ends = list(accumulate([page.counted_bytes for page in self._pages[::step]]))
         return self._starts[step * min(bisect_left(ends, ends[-1] // 2) + 1, len(ends) - 1)]
 

@@ -239,10 +239,10 @@ class ChangeQueue:
             yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
     def figures(self, keys: Pages, span: KeyRange, now_ms: int) -> QueueFigures:
-        """keys, span, now_ms: of the shard. Takes time for the number of pages while a copy runs."""
+        """keys, span, now_ms: of the shard."""
         is_copying, uncopied_keys = not self._has_copied(span), 0
         if is_copying:
-            uncopied_keys = max(0, keys.key_count - sum(keys.count_at_most(*each) for each in self.copied))
+            uncopied_keys = max(0, keys.key_count - sum(keys.count_about(*each) for each in self.copied))
         return QueueFigures(
             consumer=self.consumer.id,
             keys=self.records.key_count,

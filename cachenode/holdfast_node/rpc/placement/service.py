@@ -83,9 +83,10 @@ class PlacementService:
         self._polled_digests = PolledDigests(self._digests)
 
     def _has_room_for_images(self) -> bool:
-        memory, shards = self._core.agent.memory, self._core.local_replicas.shards.values()
+        memory = self._core.agent.memory
         if memory.used_bytes <= CRITICAL_SHARE * memory.limit_bytes:
             return True
+        shards = self._core.local_replicas.shards.values()
         return sum(shard.state.pinned_bytes for shard in shards) <= PINNED_SHARE * memory.limit_bytes
 
     def methods(self) -> list[Method]:

@@ -18,6 +18,7 @@ def test_a_turn_whose_time_is_used_up_leaves_the_other_groups_to_later_turns(mon
     def noted_turn():
         before = {group: group.applied_index for group in groups}
         turn()
+        assert all(group.staleness_ms() is not None for group in groups)
         served.append([group.id for group in groups if group.applied_index > before[group]])
 
     monkeypatch.setattr(node.driver, "turn", noted_turn)

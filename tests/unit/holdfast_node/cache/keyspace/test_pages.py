@@ -142,8 +142,9 @@ def test_a_write_finds_its_key_although_the_page_has_changed_since_the_key_was_r
     check(pages, {key: RECORD + b"new"})
 
 
-def test_the_middle_of_many_pages_halves_their_bytes_and_not_their_keys():
+def test_a_sample_of_many_pages_gives_the_middle_of_their_bytes_and_their_number_of_keys():
     pages, sizes = Pages(), [230] * 15_000 + [30] * 45_000
     pages.append([b"%06d" % n for n in range(len(sizes))], [pack_record(0, 1, 0, bytes(n)) for n in sizes])
 
     assert pages.cut(b"", pages.middle_key()).byte_count == pytest.approx(pages.byte_count / 2, rel=0.05)
+    assert pages.count_about(b"010000", b"050000") == pytest.approx(40_000, rel=0.05)
