@@ -146,9 +146,7 @@ class Users:
 
     def _judge_abandoned(self, value: bytes, entrance: str, began: float) -> None:
         """A network that delays a request, or a wrong clock, can still make it late."""
-        faults = self._faults.since(began)
-        has_cut = "kill-isolated" in faults
-        if not has_cut and all(name.startswith(("pause-", "kill-", "slow-")) for name in faults):
+        if all(name.startswith(("pause-", "kill-", "slow-")) for name in self._faults.since(began)):
             self._judged[ABANDONED] += 1
             if value != b"new":
                 self._violations.append(Finding(ABANDONED, f"the key has {value}, written by {entrance}"))
