@@ -17,6 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -34,7 +35,7 @@ EARLY_PRICE = 2
 """The bytes of entries that pay for one byte of an early snapshot."""
 PACKING_MIN = 0.25
 """A state that compresses better still takes the time to write its pages."""
-QUIET_S = 1.0
+QUIET_S = 0.5
 """Writes have stopped if no entry was applied for this long."""
 QUIET_LOG_SHARE = 1 / 64
 """Of a snapshot. A shorter log takes less time to replay than the snapshot takes to load."""
@@ -90,8 +91,9 @@ class OwnSnapshots:
         is_paid = self._credit_bytes >= EARLY_PRICE * size_bytes
         may_borrow = is_quiet and self._credit_bytes >= 0 and log_bytes >= QUIET_LOG_SHARE * size_bytes
         if before_bytes and not self.is_taking and (is_paid or may_borrow):
-            self._is_early |= not self.is_wanted
-            self.want()
+            if not self.is_wanted:
+                self.want()
+                self._is_early = True
         elif self.is_taking or not is_quiet:
             self._is_watching = True
             self._node.call_later(QUIET_S, lambda: self._watch_log(log_bytes))
@@ -108,7 +110,7 @@ class OwnSnapshots:
     def want(self) -> None:
         """Requests a snapshot. If one is being taken, that one serves."""
         if self._taking is None:
-            self.is_wanted = True
+            self.is_wanted, self._is_early = True, False
             self._node.mark(self._group)
 
     def replace(self) -> None:
@@ -133,7 +135,9 @@ class OwnSnapshots:
             if not self.is_wanted and self._applied_bytes < self._node.log_limits.snapshot_after_bytes:
                 return
             wake = partial(self._node.mark, self._group)
-            if not self._node.store.pace.may_freeze(self._group.id, self._image_bytes(), wake):
+            # Early snapshots come last, and among them the longest replay comes first.
+            urgency = self._applied_bytes if self._is_early else math.inf
+            if not self._node.store.pace.may_freeze(self._group.id, self._image_bytes(), urgency, wake):
                 return
         elif not self._taking.wants_turn:
             return

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from operator import itemgetter
 from typing import Final, Protocol
 
 from holdfast_raft.platform.clock import Clock
@@ -45,13 +46,13 @@ class SnapshotPace:
         self._line: OrderedDict[int, Callable[[], None]] = OrderedDict()
         self._worked_s = 0.0  # since the last rest; negative while it catches up
         self._large: int | None = None  # the group whose large state is frozen
-        self._after_large: dict[int, Callable[[], None]] = {}
+        self._after_large: dict[int, tuple[float, Callable[[], None]]] = {}
 
-    def may_freeze(self, group: int, size_bytes: int, wake: Callable[[], None]) -> bool:
+    def may_freeze(self, group: int, size_bytes: int, urgency: float, wake: Callable[[], None]) -> bool:
         """Returns whether a snapshot may start. If not, `wake` is called when the group should ask again."""
         if size_bytes < LARGE_BYTES or self._large is None:
             return True
-        self._after_large[group] = wake
+        self._after_large[group] = urgency, wake
         return False
 
     def frozen(self, group: int, size_bytes: int) -> None:
@@ -60,10 +61,10 @@ class SnapshotPace:
             self._large = group
 
     def released(self, group: int) -> None:
-        """Notes the end of a snapshot, and wakes the groups that waited for it, in their order."""
+        """Notes the end of a snapshot, and wakes the groups that waited for it, the most urgent first."""
         if self._large == group:
             waiting, self._after_large, self._large = self._after_large, {}, None
-            for wake in waiting.values():
+            for _, wake in sorted(waiting.values(), key=itemgetter(0), reverse=True):
                 wake()
 
     def wait(self, group: int, turn: Callable[[], None], *, is_under_way: bool) -> None:

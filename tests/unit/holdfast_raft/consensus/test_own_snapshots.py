@@ -1,5 +1,6 @@
 """When a replica takes snapshots of its own state, in simulated time."""
 
+from holdfast_raft.consensus import own_snapshots
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.snapshots.pace import LARGE_BYTES
 from holdfast_raft.wal.wal import WalOptions
@@ -66,3 +67,24 @@ def test_large_states_are_frozen_one_after_the_other():
 
     assert cluster.world.run_until(are_taken, 10)
     assert counts == {0, 1}
+
+
+def test_after_a_load_the_waiting_group_with_the_longest_log_is_frozen_first(monkeypatch):
+    monkeypatch.setattr(own_snapshots, "QUIET_LOG_SHARE", 0)
+    cluster, frozen = Piles(groups=(2, 3, 4)), []
+    driver = cluster.nodes[1].driver
+    driver.room.image_bytes = lambda _: LARGE_BYTES
+    driver.store.pace.frozen(9, LARGE_BYTES)
+    for group, count in {2: 4, 3: 8, 4: 6}.items():
+        for _ in range(count):
+            cluster.write(ADD, group)
+    cluster.world.run_for(3)
+
+    def are_taken():
+        frozen.extend(n for n in {2, 3, 4} - {*frozen} if driver.groups[n].snapshots.is_taking)
+        return len(frozen) == 3
+
+    driver.store.pace.released(9)
+
+    assert cluster.world.run_until(are_taken, 10)
+    assert frozen == [3, 4, 2]
