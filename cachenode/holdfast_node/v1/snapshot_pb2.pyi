@@ -655,25 +655,25 @@ class Events(_message.Message):
 
     EVENTS_FIELD_NUMBER: _builtins.int
     LINE_FIELD_NUMBER: _builtins.int
-    BLOCK_FIELD_NUMBER: _builtins.int
+    BLOCKS_FIELD_NUMBER: _builtins.int
     line: _builtins.int
     """0: the group's own line; n: the n-th closed line."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]: ...
     @_builtins.property
-    def block(self) -> Global___EventBlock:
-        """Level 7. In place of `events`."""
+    def blocks(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventBlock]:
+        """Level 7. They are older than `events`."""
 
     def __init__(
         self,
         *,
         events: _abc.Iterable[Global___Event] | None = ...,
         line: _builtins.int = ...,
-        block: Global___EventBlock | None = ...,
+        blocks: _abc.Iterable[Global___EventBlock] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["block", b"block"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "events", b"events", "line", b"line"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocks", b"blocks", "events", b"events", "line", b"line"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

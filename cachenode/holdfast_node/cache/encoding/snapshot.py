@@ -252,7 +252,9 @@ class Image:
         own, *closed = self._events or [[]]
         for number, pieces in (*enumerate(closed, 1), (0, own)):
             for chunk in _event_chunks(number, pieces, self.level):
-                self._event_count += len(chunk.events.events) + chunk.events.block.count
+                self._event_count += len(chunk.events.events) + sum(
+                    block.count for block in chunk.events.blocks
+                )
                 yield chunk
 
     def digest_steps(self) -> Iterator[str]:
@@ -358,18 +360,18 @@ def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chu
         keeps_blocks = level >= feature_levels.PAGES_LEVEL and piece.keys == EVERYWHERE
         while piece.events:  # frees each event after it was read
             if keeps_blocks and (block := piece.events.pop_compressed()):
-                if part.events:
+                data = cast("bytes", block.content)
+                if part.events or (size and size + len(data) > CHUNK_BYTES_MAX):
                     yield pb.Chunk(events=part)
                     part, size, looked = pb.Events(line=line), 0, 0
-                data = cast("bytes", block.content)
-                stored = pb.EventBlock(
+                part.blocks.add(
                     data=data, count=block.count, counted_bytes=block.counted_bytes, revision=block.revision
                 )
-                yield pb.Chunk(events=pb.Events(line=line, block=stored))
+                size += len(data)
                 continue
             event = piece.events.oldest().popleft()
             kind, key, revision, record, previous, count = event[:6]
-            if looked >= _EVENTS_PER_CHUNK or (part.events and size + count > CHUNK_BYTES_MAX):
+            if looked >= _EVENTS_PER_CHUNK or (size and size + count > CHUNK_BYTES_MAX):
                 yield pb.Chunk(events=part)
                 part, size, looked = pb.Events(line=line), 0, 0
             looked += 1
@@ -380,7 +382,7 @@ def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chu
                 if len(event) > 6:
                     added.author, added.stamp_ms = author_of(event)
                 size += count
-    if part.events:
+    if size:
         yield pb.Chunk(events=part)
 
 
@@ -568,7 +570,7 @@ class Builder:
             self._line, self._revision = position, 0
         closed = history.closed[part.line - 1] if part.line else None
         line = closed if closed is not None else history
-        if (block := part.block).count:
+        for block in part.blocks:
             history.add_block(closed, Block(block.data, block.count, block.counted_bytes, block.revision))
         for event in part.events:
             key = event.key

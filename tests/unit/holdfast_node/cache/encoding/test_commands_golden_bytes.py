@@ -300,7 +300,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Page.outside": (7, 12),
     "Page.dictionary": (8, 13),
     "Page.shift_ms": (9, 4),
-    "Events.block": (3, 11),
+    "Events.blocks": (3, 11),
     "EventBlock.data": (1, 12),
     "EventBlock.revision": (4, 4),
     "EventBlock.count": (2, 13),

@@ -191,9 +191,7 @@ def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -
         list(state.events_after(0)),
     )
     parsed = list(map(pb.Chunk.FromString, chunks))
-    has_new = [
-        [bool(each.dictionary), bool(each.records.pages), each.events.block.count > 0] for each in parsed
-    ]
+    has_new = [[bool(each.dictionary), bool(each.records.pages), bool(each.events.blocks)] for each in parsed]
     assert list(map(any, zip(*has_new, strict=True))) == [level == 7] * 3
     for at, chunk in enumerate(chunks):
         if any(has_new[at]):
