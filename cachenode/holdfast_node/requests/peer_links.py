@@ -131,6 +131,7 @@ class PeerLink(Link):
         self._owner = owner
         self._takes_tags = True  # until the welcome says otherwise
         self._takes_traces = False
+        self._clock_ahead_ms: float | None = None  # of that node; None: it has an earlier release
         self._waiting: deque[RequestBatch] = deque()
         self._sent: dict[int, RequestBatch] = {}  # by tag
         self._tags = itertools.count(1)
@@ -165,6 +166,7 @@ class PeerLink(Link):
             token=batch.token,
             answered_below=batch.answered_below,
             timeout_ms=max(1, int(1000 * (batch.deadline - self._owner.now()))),
+            sent_at_ms=self._sent_at_ms(batch),
             forwarded_for=batch.forwarded_for,
             forwarded_with=batch.forwarded_with,
             tag=batch.tag,
@@ -173,7 +175,19 @@ class PeerLink(Link):
             traces=_traces_of(batch) if batch.spans and self._takes_traces else None,
         ).SerializeToString()
 
+    def _sent_at_ms(self, batch: RequestBatch) -> int:
+        """Dates the writes whose not_after_ms a caller has chosen, because that may be after its timeout."""
+        if self._clock_ahead_ms is None or not batch.has_writes or batch.session == self._owner.session:
+            return 0
+        return int(1000 * self._owner.now() + self._clock_ahead_ms)
+
+    def _learn_clock(self, clock_ms: int) -> None:
+        """A delayed response makes frames look older than they are, until the next response corrects it."""
+        if clock_ms:
+            self._clock_ahead_ms = clock_ms - 1000 * self._owner.now()
+
     def _on_welcome(self, welcome: Any) -> None:
+        self._learn_clock(welcome.clock_ms)
         owner = self._owner
         owner.contacted.add(self.address)
         owner.on_welcome(self.node)
@@ -189,6 +203,7 @@ class PeerLink(Link):
         self._close_if_unused()
 
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
+        self._learn_clock(response.clock_ms)
         owner = self._owner
         owner.contacted.add(self.address)
         now_ms = 1000 * owner.now()

@@ -4505,7 +4505,10 @@ type StreamRequest struct {
 	// WRONG_SHARD. Without a session, the node always forwards. See Welcome.forwards.
 	Forward bool `protobuf:"varint,14,opt,name=forward,proto3" json:"forward,omitempty"`
 	// If true, keys and values are also returned as text. In a session, this requires `forward`.
-	Text          bool `protobuf:"varint,15,opt,name=text,proto3" json:"text,omitempty"`
+	Text bool `protobuf:"varint,15,opt,name=text,proto3" json:"text,omitempty"`
+	// Internal: when a node has forwarded this frame, by the receiver's StreamResponse.clock_ms. The timeout counts from
+	// then.
+	SentAtMs      uint64 `protobuf:"varint,16,opt,name=sent_at_ms,json=sentAtMs,proto3" json:"sent_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4643,6 +4646,13 @@ func (x *StreamRequest) GetText() bool {
 		return x.Text
 	}
 	return false
+}
+
+func (x *StreamRequest) GetSentAtMs() uint64 {
+	if x != nil {
+		return x.SentAtMs
+	}
+	return 0
 }
 
 // Opens a session.
@@ -5304,7 +5314,9 @@ type StreamResponse struct {
 	// backpressure by holding back your frames.
 	Pong bool `protobuf:"varint,4,opt,name=pong,proto3" json:"pong,omitempty"`
 	// Sent with an unprompted `pong` when Welcome.stored has changed.
-	Stored        *StoredPrefixes `protobuf:"bytes,5,opt,name=stored,proto3" json:"stored,omitempty"`
+	Stored *StoredPrefixes `protobuf:"bytes,5,opt,name=stored,proto3" json:"stored,omitempty"`
+	// Internal, and sent only to other nodes: this node's monotonic clock.
+	ClockMs       uint64 `protobuf:"varint,6,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5374,6 +5386,13 @@ func (x *StreamResponse) GetStored() *StoredPrefixes {
 	return nil
 }
 
+func (x *StreamResponse) GetClockMs() uint64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
+}
+
 // The server's first message in a session.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5408,7 +5427,9 @@ type Welcome struct {
 	// Whether the node supports StreamRequest.forward.
 	Forwards bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
 	// Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices.
-	TakesDevices  bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
+	TakesDevices bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
+	// Internal: as StreamResponse.clock_ms.
+	ClockMs       uint64 `protobuf:"varint,16,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5546,6 +5567,13 @@ func (x *Welcome) GetTakesDevices() bool {
 		return x.TakesDevices
 	}
 	return false
+}
+
+func (x *Welcome) GetClockMs() uint64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
 }
 
 // The clock of one shard.
@@ -7840,7 +7868,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0eGetTimeRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\",\n" +
 	"\x0fGetTimeResponse\x12\x19\n" +
-	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\x93\x04\n" +
+	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xb1\x04\n" +
 	"\rStreamRequest\x12(\n" +
 	"\x05hello\x18\x01 \x01(\v2\x12.holdfast.v1.HelloR\x05hello\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x126\n" +
@@ -7860,7 +7888,9 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06traces\x18\f \x03(\v2\x1b.holdfast.v1.OperationTraceR\x06traces\x12%\n" +
 	"\x0eforwarded_with\x18\r \x01(\tR\rforwardedWith\x12\x18\n" +
 	"\aforward\x18\x0e \x01(\bR\aforward\x12\x12\n" +
-	"\x04text\x18\x0f \x01(\bR\x04text\"9\n" +
+	"\x04text\x18\x0f \x01(\bR\x04text\x12\x1c\n" +
+	"\n" +
+	"sent_at_ms\x18\x10 \x01(\x04R\bsentAtMs\"9\n" +
 	"\x05Hello\x12\x18\n" +
 	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\"\xf0\b\n" +
@@ -7913,13 +7943,14 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\vtraceparent\x18\x02 \x01(\fR\vtraceparent\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\x03 \x01(\fR\n" +
-	"tracestate\"\xd3\x01\n" +
+	"tracestate\"\xee\x01\n" +
 	"\x0eStreamResponse\x12.\n" +
 	"\awelcome\x18\x01 \x01(\v2\x14.holdfast.v1.WelcomeR\awelcome\x12.\n" +
 	"\aanswers\x18\x02 \x03(\v2\x14.holdfast.v1.AnswersR\aanswers\x12\x18\n" +
 	"\agoodbye\x18\x03 \x01(\bR\agoodbye\x12\x12\n" +
 	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
-	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\"\xb2\x04\n" +
+	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12\x19\n" +
+	"\bclock_ms\x18\x06 \x01(\x04R\aclockMs\"\xcd\x04\n" +
 	"\aWelcome\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -7940,7 +7971,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
 	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\x12\x1a\n" +
 	"\bforwards\x18\x0e \x01(\bR\bforwards\x12#\n" +
-	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\"=\n" +
+	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\x12\x19\n" +
+	"\bclock_ms\x18\x10 \x01(\x04R\aclockMs\"=\n" +
 	"\n" +
 	"GroupStamp\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +

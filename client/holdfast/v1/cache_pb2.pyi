@@ -2287,6 +2287,7 @@ class StreamRequest(_message.Message):
     FORWARDED_WITH_FIELD_NUMBER: _builtins.int
     FORWARD_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    SENT_AT_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace of all operations in this frame. Default: the metadata `holdfast-namespace`, or else "default"."""
     answered_below: _builtins.int
@@ -2324,6 +2325,10 @@ class StreamRequest(_message.Message):
     """
     text: _builtins.bool
     """If true, keys and values are also returned as text. In a session, this requires `forward`."""
+    sent_at_ms: _builtins.int
+    """Internal: when a node has forwarded this frame, by the receiver's StreamResponse.clock_ms. The timeout counts from
+    then.
+    """
     @_builtins.property
     def hello(self) -> Global___Hello:
         """Opens a session. Send it in the first frame. Without a session, the node routes and retries the operations for you."""
@@ -2360,10 +2365,11 @@ class StreamRequest(_message.Message):
         forwarded_with: _builtins.str = ...,
         forward: _builtins.bool = ...,
         text: _builtins.bool = ...,
+        sent_at_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forward", b"forward", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "text", b"text", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forward", b"forward", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "sent_at_ms", b"sent_at_ms", "session", b"session", "tag", b"tag", "text", b"text", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2668,6 +2674,7 @@ class StreamResponse(_message.Message):
     GOODBYE_FIELD_NUMBER: _builtins.int
     PONG_FIELD_NUMBER: _builtins.int
     STORED_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
     goodbye: _builtins.bool
     """The node is about to shut down, so send new operations to another node. Operations that you have already sent still
     get their results.
@@ -2676,6 +2683,8 @@ class StreamResponse(_message.Message):
     """The reply to a ping, in a response that carries no results. The node also sends it unprompted while it applies
     backpressure by holding back your frames.
     """
+    clock_ms: _builtins.int
+    """Internal, and sent only to other nodes: this node's monotonic clock."""
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """The answer to `hello`."""
@@ -2696,10 +2705,11 @@ class StreamResponse(_message.Message):
         goodbye: _builtins.bool = ...,
         pong: _builtins.bool = ...,
         stored: Global___StoredPrefixes | None = ...,
+        clock_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2726,6 +2736,7 @@ class Welcome(_message.Message):
     TAKES_TRACES_FIELD_NUMBER: _builtins.int
     FORWARDS_FIELD_NUMBER: _builtins.int
     TAKES_DEVICES_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The name of the cluster."""
     node: _builtins.int
@@ -2754,6 +2765,8 @@ class Welcome(_message.Message):
     """Whether the node supports StreamRequest.forward."""
     takes_devices: _builtins.bool
     """Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices."""
+    clock_ms: _builtins.int
+    """Internal: as StreamResponse.clock_ms."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -2784,10 +2797,11 @@ class Welcome(_message.Message):
         takes_traces: _builtins.bool = ...,
         forwards: _builtins.bool = ...,
         takes_devices: _builtins.bool = ...,
+        clock_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "clock_ms", b"clock_ms", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
