@@ -21,11 +21,13 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Chunk dictionary": 7,
     "messages holdfast_node.v1.Records pages": 7,
     "messages holdfast_node.v1.Page": 7,
-    "messages holdfast_node.v1.Events block": 7,
+    "messages holdfast_node.v1.Events blocks": 7,
     "messages holdfast_node.v1.EventBlock": 7,
     "messages holdfast.v1.Change bounded": 7,
     "messages holdfast.v1.Change changed_at": 7,
     "messages holdfast.v1.Change inserted_at": 7,
+    "messages holdfast_node.v1.ClusterMetadata splits_by_size": 7,
+    "messages holdfast.v1.DeviceRecord stays_plain": 7,
     "messages holdfast.v1.DeviceRecord intents": 7,
     "messages holdfast.v1.DeviceRecord.Intents": 7,
     "messages holdfast.v1.DeviceRecord.Intents.Erasure": 7,
@@ -55,6 +57,7 @@ WITHOUT_LEVEL: Final = {
     "holdfast_node.v1.RawStreamRequest.text",
     # Only a node that knows it asks for it.
     "holdfast_node.v1.RawWatchResponse.token",
+    "holdfast_node.v1.RawStreamRequest.sent_at_ms",
     # Hints that are never stored. An earlier release skips them, and their absence means "not known".
     "holdfast_node.v1.MemoryReport.unpacked_kept_bytes",
     "holdfast_node.v1.ReplicaReport.memory_bytes",

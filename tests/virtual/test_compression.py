@@ -4,6 +4,9 @@ import asyncio
 import random
 
 import holdfast
+import pytest
+from holdfast._shared.device_prefixes import DEFLATED
+from holdfast_node.placement.cluster import PlannerRule
 
 from tests.virtual.scenarios import with_cluster
 
@@ -77,12 +80,43 @@ async def test_a_namespace_that_is_emptied_and_refilled_is_compressed_again(clus
         await client.delete_range(prefix="k")
 
 
-@with_cluster(1)
-async def test_a_document_counts_for_less_than_its_json_so_that_a_full_namespace_still_takes_it(cluster):
-    """Stored plainly it would suit a dictionary better, but count for more than in release 0.5.0."""
-    await (await cluster.admin_client()).change_namespace("default", eviction="noevict")
-    client, settings = await cluster.client(), {f"setting_{number}": "automatic" for number in range(20)}
-    await client.devices.update("lamp", settings)
-    await client.devices.sync("lamp", None, settings)
+SETTINGS = {f"setting_{number}": "automatic" for number in range(20)}
 
-    assert len((await client.get("lamp")).value) < len(str(settings))
+
+async def is_deflated(client, device, **report):
+    """Writes the device's document. Release 0.5.0 would deflate it."""
+    await asyncio.sleep(1)  # the nodes learn of changed settings
+    await client.devices.update(device, SETTINGS)
+    await client.devices.sync(device, None, SETTINGS | report)
+    return (await client.get(device)).value.startswith(DEFLATED)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [{"max_bytes": 1 << 30}, {"max_bytes_per_s": 1 << 30}, {"budget_bytes": 1 << 20}, {"compression": False}],
+    ids=str,
+)
+@with_cluster(1)
+async def test_documents_are_left_to_the_dictionary_unless_their_counted_size_matters(cluster, setting):
+    admin, client = await cluster.admin_client(), await cluster.client()
+    await admin.change_namespace("default", eviction="noevict")
+    await cluster.ask("SetPlanning", resume=[PlannerRule.SPLIT_BY_SIZE])
+    assert not await is_deflated(client, "first")
+
+    await admin.change_namespace("default", **setting)
+
+    assert await is_deflated(client, "second")
+    assert not await is_deflated(client, "first", on=True)
+
+
+@with_cluster(1)
+async def test_a_document_that_was_created_while_shards_could_not_split_stays_deflated(cluster):
+    admin, client = await cluster.admin_client(), await cluster.client()
+    await admin.change_namespace("default", eviction="noevict")
+    await cluster.ask("SetPlanning", pause=[PlannerRule.SPLIT_BY_SIZE])
+    assert await is_deflated(client, "first")
+
+    await cluster.ask("SetPlanning", resume=[PlannerRule.SPLIT_BY_SIZE])
+
+    assert not await is_deflated(client, "second")
+    assert await is_deflated(client, "first", on=True)

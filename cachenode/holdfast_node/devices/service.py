@@ -252,7 +252,8 @@ class DevicesService:
         seals = context.feature_level >= VERSIONS_LEVEL
         consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
         is_stored = bool(consumers) and any(each.stores for each in consumers)
-        return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored)
+        is_plain = space is not None and self._core.metadata.splits_by_size and space.suits_plain_documents
+        return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored, is_plain)
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
         """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.

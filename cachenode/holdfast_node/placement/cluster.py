@@ -137,6 +137,13 @@ class Namespace(NamedTuple):
         return (self.eviction_policy or "clock") if self.eviction.evicts else "noevict"
 
     @property
+    def suits_plain_documents(self) -> bool:
+        """Whether nodes compress its values, and nothing limits their logical size while shards are split."""
+        is_limited = self.limits.bytes or self.limits.bytes_per_s or self.budget_bytes < BUDGET_BYTES_DEFAULT
+        has_queues = self.consumers or self.mirror.role
+        return not (self.uncompressed or self.eviction.evicts or self.unit_parts or is_limited or has_queues)
+
+    @property
     def units(self) -> Units:
         return Units(self.unit_parts, self.unit_separator, self.hashed)
 

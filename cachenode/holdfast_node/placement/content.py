@@ -22,7 +22,7 @@ from holdfast.units import Units
 
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.seal import Sealed
-from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL
+from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL, PAGES_LEVEL
 from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
     PLACEMENT_NAMESPACE,
@@ -30,6 +30,7 @@ from holdfast_node.placement.cluster import (
     REPLICAS_USUAL,
     Namespace,
     Node,
+    PlannerRule,
     Planning,
     Refusal,
     ShardRow,
@@ -118,6 +119,10 @@ class Content:
         replicas = tuple(Replica(node, self.nodes[node].address) for node in row.replicas)
         units = self.hashed_by(row.namespace)
         return Shard(row.namespace, KeyRange(row.start, row.end), row.group, row.epoch, replicas, 0, units)
+
+    def splits_by_size(self) -> bool:
+        """As the nodes are told: see ClusterMetadata."""
+        return self.level >= PAGES_LEVEL and PlannerRule.SPLIT_BY_SIZE not in self.planning.paused
 
     def step_epoch(self) -> int:
         """Increases the epoch, after a change of the cluster metadata."""

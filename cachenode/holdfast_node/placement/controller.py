@@ -561,7 +561,14 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
     )
     spaces, placement = tuple(state.namespaces.values()), state.placement
     return ClusterMetadata(
-        shards, nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation
+        shards,
+        nodes,
+        placement.replicas,
+        spaces,
+        placement.group,
+        state.level,
+        state.incarnation,
+        state.splits_by_size(),
     )
 
 

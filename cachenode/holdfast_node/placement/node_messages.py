@@ -324,6 +324,7 @@ class ClusterMetadata(NamedTuple):
         placement_group: id of the placement group; 0: unknown.
         level: the active feature level.
         incarnation: of the cluster; 0 at level 0.
+        splits_by_size: the planner splits large shards. False below feature level 7.
     """
 
     map: ShardMap
@@ -333,6 +334,7 @@ class ClusterMetadata(NamedTuple):
     placement_group: int = 0
     level: int = 0
     incarnation: int = 0
+    splits_by_size: bool = False
 
 
 class AccessPoll(NamedTuple):

@@ -198,8 +198,10 @@ def _set_planning(content: Content, c: SetPlanning) -> Result:
     problem = planning.problem()
     if problem is not None:
         return problem
-    changed = planning != content.planning
+    changed, splits_by_size = planning != content.planning, content.splits_by_size()
     content.planning = planning
+    if content.splits_by_size() != splits_by_size:
+        content.step_epoch()
     return Answer(content.epoch, changed=changed, planning=planning)
 
 

@@ -999,11 +999,14 @@ class ClusterMetadata(_message.Message):
     PLACEMENT_GROUP_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    SPLITS_BY_SIZE_FIELD_NUMBER: _builtins.int
     placement_group: _builtins.int
     """Id of the placement group. Each move gives it a higher one. 0: unknown."""
     level: _builtins.int
     """The active feature level, and the incarnation of the cluster. Both are 0 at level 0."""
     incarnation: _builtins.int
+    splits_by_size: _builtins.bool
+    """Level 7. The planner splits large shards."""
     @_builtins.property
     def map(self) -> _cache_pb2.ShardMap: ...
     @_builtins.property
@@ -1024,10 +1027,11 @@ class ClusterMetadata(_message.Message):
         placement_group: _builtins.int = ...,
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        splits_by_size: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group", "splits_by_size", b"splits_by_size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -62,7 +62,9 @@ type DeviceRecord struct {
 	// Level 7, with `is_partial`. Revisions of `desired` whose next change took back a rollout that was never sent.
 	UnsentRevisions []uint64 `protobuf:"varint,20,rep,packed,name=unsent_revisions,json=unsentRevisions,proto3" json:"unsent_revisions,omitempty"`
 	// Level 7. Only in a namespace with a consumer that stores.
-	Intents       *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
+	Intents *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
+	// Level 7. It is never deflated, because the nodes compress it better with their dictionaries.
+	StaysPlain    bool `protobuf:"varint,25,opt,name=stays_plain,json=staysPlain,proto3" json:"stays_plain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -235,6 +237,13 @@ func (x *DeviceRecord) GetIntents() *DeviceRecord_Intents {
 		return x.Intents
 	}
 	return nil
+}
+
+func (x *DeviceRecord) GetStaysPlain() bool {
+	if x != nil {
+		return x.StaysPlain
+	}
+	return false
 }
 
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
@@ -987,7 +996,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x93\x13\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb4\x13\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1015,7 +1024,9 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
 	"is_partial\x18\x13 \x01(\bR\tisPartial\x12)\n" +
 	"\x10unsent_revisions\x18\x14 \x03(\x04R\x0funsentRevisions\x12;\n" +
-	"\aintents\x18\x18 \x01(\v2!.holdfast.v1.DeviceRecord.IntentsR\aintents\x1a\x9e\x01\n" +
+	"\aintents\x18\x18 \x01(\v2!.holdfast.v1.DeviceRecord.IntentsR\aintents\x12\x1f\n" +
+	"\vstays_plain\x18\x19 \x01(\bR\n" +
+	"staysPlain\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +

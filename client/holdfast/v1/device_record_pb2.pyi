@@ -359,6 +359,7 @@ class DeviceRecord(_message.Message):
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
     UNSENT_REVISIONS_FIELD_NUMBER: _builtins.int
     INTENTS_FIELD_NUMBER: _builtins.int
+    STAYS_PLAIN_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -383,6 +384,8 @@ class DeviceRecord(_message.Message):
     """Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision."""
     is_partial: _builtins.bool
     """Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks."""
+    stays_plain: _builtins.bool
+    """Level 7. It is never deflated, because the nodes compress it better with their dictionaries."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -430,10 +433,11 @@ class DeviceRecord(_message.Message):
         is_partial: _builtins.bool = ...,
         unsent_revisions: _abc.Iterable[_builtins.int] | None = ...,
         intents: Global___DeviceRecord.Intents | None = ...,
+        stays_plain: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

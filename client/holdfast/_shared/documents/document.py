@@ -104,6 +104,7 @@ class Document(StoredDocument):
                 self._count_change()
             if home.is_stored:
                 record.intents.is_complete = True
+            record.stays_plain = home.is_plain
             return
         self._is_copy = bool(record.version) or not home.is_old
         if not home.seals:
@@ -171,7 +172,7 @@ class Document(StoredDocument):
             del receipts[0]
         data = record.SerializeToString()
         seal = self._home.seal(self.device, 0) if self.version and self._home else b""
-        if len(data) not in DEFLATE_BYTES or len(receipts) > DEFLATE_RECEIPTS_MAX:
+        if record.stays_plain or len(data) not in DEFLATE_BYTES or len(receipts) > DEFLATE_RECEIPTS_MAX:
             return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
         return DEFLATED + packer.compress(data) + packer.flush() + seal

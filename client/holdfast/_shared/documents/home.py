@@ -26,6 +26,7 @@ class Home(NamedTuple):
         is_old: it dates from before that level, so documents without a seal may be its own.
         is_mirror: it is not the primary, so copies keep the versions of their source.
         is_stored: a consumer stores its keys in a database, and the cluster has feature level 7.
+        is_plain: the documents that are created now will never be deflated.
     """
 
     number: int
@@ -33,6 +34,7 @@ class Home(NamedTuple):
     is_old: bool = False
     is_mirror: bool = False
     is_stored: bool = False
+    is_plain: bool = False
 
     def seal(self, device: str, key_revision: int) -> bytes:
         """The name counts because a key in another shard can get the same revision."""
@@ -40,8 +42,9 @@ class Home(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
-def home_of(namespace: str, drawn: int, incarnation: int, seals: bool, is_stored: bool = False) -> Home:
+def home_of(
+    namespace: str, drawn: int, incarnation: int, seals: bool, is_stored: bool = False, is_plain: bool = False
+) -> Home:
     """drawn: Namespace.home."""
-    return Home(
-        zlib.crc32(f"{incarnation} {drawn} {namespace}".encode()), seals, not drawn, is_stored=is_stored
-    )
+    number = zlib.crc32(f"{incarnation} {drawn} {namespace}".encode())
+    return Home(number, seals, not drawn, is_stored=is_stored, is_plain=is_plain)
