@@ -62,6 +62,7 @@ class OwnSnapshots:
         self._frozen_bytes = 0  # the estimate for the one that is being taken
         self._credit_bytes = 0
         self._is_early = False  # the one that is wanted or being taken
+        self._may_wait = False  # nothing needs the one that is wanted
         self._is_watching = False
         self._taking: SnapshotCapture | None = None
         self._applied_bytes = 0  # since the last snapshot
@@ -93,7 +94,7 @@ class OwnSnapshots:
         if before_bytes and not self.is_taking and (is_paid or may_borrow):
             if not self.is_wanted:
                 self.want()
-                self._is_early = True
+                self._is_early = self._may_wait = True
         elif self.is_taking or not is_quiet:
             self._is_watching = True
             self._node.call_later(QUIET_S, lambda: self._watch_log(log_bytes))
@@ -110,7 +111,7 @@ class OwnSnapshots:
     def want(self) -> None:
         """Requests a snapshot. If one is being taken, that one serves."""
         if self._taking is None:
-            self.is_wanted, self._is_early = True, False
+            self.is_wanted, self._may_wait = True, False
             self._node.mark(self._group)
 
     def replace(self) -> None:
@@ -132,11 +133,12 @@ class OwnSnapshots:
     def step(self, is_receiving: Callable[[], bool]) -> None:
         """Continues the snapshot that is being taken, or starts one that is due while none is received."""
         if self._taking is None:
-            if not self.is_wanted and self._applied_bytes < self._node.log_limits.snapshot_after_bytes:
+            is_due = self._applied_bytes >= self._node.log_limits.snapshot_after_bytes
+            if not (self.is_wanted or is_due):
                 return
             wake = partial(self._node.mark, self._group)
             # Early snapshots come last, and among them the longest replay comes first.
-            urgency = self._applied_bytes if self._is_early else math.inf
+            urgency = self._applied_bytes if self._may_wait and not is_due else math.inf
             if not self._node.store.pace.may_freeze(self._group.id, self._image_bytes(), urgency, wake):
                 return
         elif not self._taking.wants_turn:

@@ -252,9 +252,8 @@ class Image:
         own, *closed = self._events or [[]]
         for number, pieces in (*enumerate(closed, 1), (0, own)):
             for chunk in _event_chunks(number, pieces, self.level):
-                self._event_count += len(chunk.events.events) + sum(
-                    block.count for block in chunk.events.blocks
-                )
+                self._event_count += len(chunk.events.events)
+                self._event_count += sum(block.count for block in chunk.events.blocks)
                 yield chunk
 
     def digest_steps(self) -> Iterator[str]:
