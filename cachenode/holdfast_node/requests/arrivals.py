@@ -34,6 +34,8 @@ REFUSAL_S: Final = 100e-6
 """About what a refused call costs the node, from its first byte to its status."""
 TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
+DEADLINE_STEP_S: Final = 0.05
+"""Writes of a caller's session share a batch only within one step, because its deadline is what ends them."""
 
 
 class Arrivals:
@@ -59,7 +61,9 @@ class Arrivals:
         asked, call, op = request.asked, request.call, request.op
         # Hurried requests stay apart, because the deadline of a batch decides how long it may wait.
         hurry = int(1000 * (call.deadline - self._context.now())).bit_length()
-        # So do writes that return values, because a lack of memory for one refuses the later ones. And so do
+        if asked.session and request.is_write:
+            hurry = int(call.deadline / DEADLINE_STEP_S)
+        # Writes that return values stay apart, because a lack of memory for one refuses the later ones. So do
         # the rows of a PutMany: the shard may slow them down, but not a single write with them.
         kind = None
         if op.kind != GET:
