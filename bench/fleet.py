@@ -35,7 +35,7 @@ from holdfast.v1.cache_pb2 import Operation
 from holdfast_chaos.cluster import releases
 from holdfast_cli.tools.fleet.fleet import SETTINGS
 
-from bench import driving, go_driver, holdfast_side, percentiles, spread
+from bench import driving, go_driver, percentiles, spread
 from bench.bench import exit_on_sigterm
 from bench.holdfast_side import Holdfast
 from bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
@@ -82,7 +82,8 @@ def running(name: str, home: Path, environment: dict[str, str], options) -> Iter
         ports = cluster.endpoints.split(",") if options.main_port else cluster.add_device_ports()
         cluster.start(init=True)
         all_connected(cluster)
-        command(cluster, f"plan pause balance {' '.join(holdfast_side.PAUSED)}")  # each would begin a term
+        command(cluster, "plan pause balance split-by-load merge")  # each would begin a term
+        command(cluster, "plan limits --split-bytes 1GiB")
         command(cluster, "namespace create fleet --hashed --noevict --shards 3 --budget 1GiB")
         tls = cluster.nodes[1].tls
         flags = {"ca": tls.ca, "cert": tls.cert, "key": tls.key} if tls else {}

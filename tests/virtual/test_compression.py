@@ -6,7 +6,9 @@ import random
 import holdfast
 import pytest
 from holdfast._shared.device_prefixes import DEFLATED
+from holdfast.admin import Limits
 from holdfast_node.placement.cluster import PlannerRule
+from holdfast_node.quotas import disk
 
 from tests.virtual.scenarios import with_cluster
 
@@ -93,8 +95,13 @@ async def is_deflated(client, device, **report):
 
 @pytest.mark.parametrize(
     "setting",
-    [{"max_bytes": 1 << 30}, {"max_bytes_per_s": 1 << 30}, {"budget_bytes": 1 << 20}, {"compression": False}],
-    ids=str,
+    [
+        {"limits": Limits(bytes=1 << 30)},
+        {"limits": Limits(bytes_per_s=1 << 30)},
+        {"budget_bytes": 1 << 20},
+        {"compression": False},
+    ],
+    ids=["quota", "bandwidth", "budget", "uncompressed"],
 )
 @with_cluster(1)
 async def test_documents_are_left_to_the_dictionary_unless_their_counted_size_matters(cluster, setting):
@@ -120,3 +127,17 @@ async def test_a_document_that_was_created_while_shards_could_not_split_stays_de
 
     assert not await is_deflated(client, "second")
     assert await is_deflated(client, "first", on=True)
+
+
+@with_cluster(1)
+async def test_documents_are_deflated_where_the_disk_would_be_full_before_the_memory(cluster, monkeypatch):
+    monkeypatch.setattr(disk, "LIMIT_HALF_LIFE_S", 1)
+    await (await cluster.admin_client()).change_namespace("default", eviction="noevict")
+    await cluster.ask("SetPlanning", resume=[PlannerRule.SPLIT_BY_SIZE])
+    client = await cluster.client()
+    assert not await is_deflated(client, "first")
+
+    cluster.nodes[1].disk.space = 1 << 30
+    await asyncio.sleep(30)
+
+    assert await is_deflated(client, "second")

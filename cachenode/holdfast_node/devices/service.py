@@ -252,8 +252,14 @@ class DevicesService:
         seals = context.feature_level >= VERSIONS_LEVEL
         consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
         is_stored = bool(consumers) and any(each.stores for each in consumers)
-        is_plain = space is not None and self._core.metadata.splits_by_size and space.suits_plain_documents
+        is_plain = space is not None and space.suits_plain_documents and self._has_room_for_plain()
         return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored, is_plain)
+
+    def _has_room_for_plain(self) -> bool:
+        """Plain documents count about twice as much, which must fill neither shards nor the disk."""
+        memory = self._core.agent.memory
+        has_small_disk = memory.disk is not None and memory.disk.keys_bytes_max < 2 * memory.keys_bytes_max
+        return self._core.metadata.splits_by_size and not has_small_disk
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
         """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
