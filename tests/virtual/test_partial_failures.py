@@ -254,6 +254,10 @@ async def test_starved_nodes_elect_a_leader(cluster):
                 return await client.put("k", "v")
             except holdfast.UnavailableError:
                 return None
+            except holdfast.UnknownOutcomeError as failure:  # an earlier attempt went to a paused node
+                if failure.reason is not holdfast.Reason.NO_QUORUM:
+                    raise
+                return None
 
         await until(is_written, "a write", within_s=20)
 
