@@ -28,7 +28,7 @@ import uvloop
 from bench import processes
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
 
-BATCH_KEYS, WRITERS, SAMPLE_KEYS = 5000, 8, 10_000
+BATCH_KEYS, WRITERS, SAMPLE_KEYS = 20_000, 4, 10_000
 SHARD_KEYS = 500_000
 """With these records, a shard stays below the size at which the planner splits it."""
 TIMEOUT_S = 600.0

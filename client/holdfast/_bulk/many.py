@@ -14,20 +14,23 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, nullcontext
+from itertools import chain
 from typing import Final, TypeVar
 
 from holdfast._bulk.ranges import Backend
 from holdfast._session.binding import Binding
 from holdfast._session.call import WRITE, Answer
+from holdfast._session.streams.stream import WIDE_FRAME_OPERATIONS_MAX
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
 from holdfast._shared.protocol.wire import Kind, size_of
 from holdfast._shared.retry import is_final, is_of_limit, may_pass
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
+from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome, PutResult, Reading
 
 T = TypeVar("T")
@@ -35,6 +38,7 @@ Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple
 
 IN_FLIGHT_MAX: Final = 1024  # eight full frames; more would only wait in the client
 IN_FLIGHT_BYTES_MAX: Final = 1 << 24  # a few frames of large values, so that none waits long to be sent
+SHARD_RUN: Final = 64  # consecutive operations for one shard; those in flight still keep 16 shards busy
 LIMIT_WAIT_SHARE: Final = 0.5  # of the time left; the session can then pause for as long as a refusal asks
 
 
@@ -111,6 +115,8 @@ async def run_all(
         extend_deadline: timeout_s counts from the latest answer instead, until an operation fails because the
             cluster cannot serve it.
     """
+    order = _order_of_sending(backend.map, namespace, operations)
+    operations = [operations[position] for position in order]
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
@@ -157,7 +163,30 @@ async def run_all(
         for call in in_flight:
             if not call.cancel() and not call.cancelled():
                 call.exception()  # mark it as retrieved, or asyncio would log it
-    return _results(outcomes, has_effect=level == WRITE)
+    as_given = [outcomes[at] for at in sorted(range(len(order)), key=order.__getitem__)]
+    return _results(as_given, has_effect=level == WRITE)
+
+
+def _order_of_sending(
+    shards: ShardMap, namespace: str, operations: Sequence[tuple[bytes, Kind]]
+) -> Sequence[int]:
+    """Returns the positions of the operations in runs for one shard. Those of one key keep their order.
+
+    A frame costs a log entry or a read round for each of its shards. Without runs, a frame for 200 shards
+    would pay that for every two or three keys.
+    """
+    if len(operations) <= WIDE_FRAME_OPERATIONS_MAX:
+        return range(len(operations))
+    order: list[int] = []
+    runs = defaultdict[int, list[int]](list)
+    for position, (key, _) in enumerate(operations):
+        shard = shards.locate(namespace, key)
+        run = runs[shard.group if shard else 0]
+        run.append(position)
+        if len(run) == SHARD_RUN:
+            order += run
+            run.clear()
+    return [*order, *chain.from_iterable(runs.values())]
 
 
 def _waits_for_limit(

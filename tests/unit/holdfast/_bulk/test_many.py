@@ -1,6 +1,8 @@
 """Running many operations: how many are in flight, their deadline, and their outcomes."""
 
 import asyncio
+from itertools import groupby
+from operator import itemgetter
 
 import holdfast
 import pytest
@@ -9,6 +11,8 @@ from holdfast._bulk import many
 from holdfast._session import session
 from holdfast._shared.protocol import wire
 from holdfast.errors import error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.testing import FakeClient
 from holdfast.types import Level
 
@@ -25,11 +29,14 @@ class Slow:
         self.calls: list[asyncio.Future] = []
         self.given_s: list[float] = []
         self.closed = False
+        self.map = ShardMap(0, ())
+        self.sent = []
 
     def submit(self, *asked, paced):
         assert paced
         if self.closed:
             raise error(Reason.STOPPED, "the client is closed")
+        self.sent.append(asked[2:4])
         self.given_s.append(asked[-1])
         self.calls.append(asyncio.get_running_loop().create_future())
         return self.calls[-1]
@@ -49,6 +56,25 @@ def put_result(answer):
 async def turns(count=5):
     for _ in range(count):
         await asyncio.sleep(0)
+
+
+def test_a_long_list_is_sent_in_runs_for_one_shard_and_answered_in_the_given_order():
+    async def run():
+        backend, cuts = Slow(), [b"", *(b"%d" % digit for digit in range(1, 10)), b""]
+        ranges = enumerate(map(KeyRange, cuts, cuts[1:]), 1)
+        replicas = (Replica(1, "node:1"),)
+        backend.map = ShardMap(1, [Shard("default", keys, group, 1, replicas, 1) for group, keys in ranges])
+        given = [(b"%d" % (n % 10), b"%03d" % n) for n in range(1000)]
+        task = asyncio.create_task(many.run_all(backend, "default", given, 0, 5.0, put_result))
+        await turns()
+        for call in backend.calls:
+            backend.answer(call)
+
+        assert [backend.sent[result.revision - 1] for result in await task] == given
+        assert [len(list(run)) for _, run in groupby(backend.sent, itemgetter(0))] == [64] * 10 + [36] * 10
+        assert sorted(backend.sent, key=itemgetter(0)) == sorted(given), "a key's writes keep their order"
+
+    counted_time.run(run())
 
 
 def test_the_number_of_calls_in_flight_is_limited():
