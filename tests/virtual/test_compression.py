@@ -117,6 +117,29 @@ async def test_documents_are_left_to_the_dictionary_unless_their_counted_size_ma
 
 
 @with_cluster(1)
+async def test_documents_are_deflated_once_a_queue_counts_their_size(cluster):
+    await (await cluster.admin_client()).change_namespace("default", eviction="noevict")
+    await cluster.ask("SetPlanning", resume=[PlannerRule.SPLIT_BY_SIZE])
+    client = await cluster.client()
+    assert not await is_deflated(client, "first")
+
+    await client.changes.create("audit")
+
+    assert await is_deflated(client, "second")
+
+
+@with_cluster(1)
+async def test_documents_are_deflated_where_keys_must_stay_together(cluster):
+    admin = await cluster.admin_client()
+    await admin.create_namespace("apart", eviction="noevict", replicas=1)
+    await admin.create_namespace("together", eviction="noevict", replicas=1, unit_parts=1)
+    await cluster.ask("SetPlanning", resume=[PlannerRule.SPLIT_BY_SIZE])
+
+    assert not await is_deflated(await cluster.client("apart"), "lamp")
+    assert await is_deflated(await cluster.client("together"), "lamp")
+
+
+@with_cluster(1)
 async def test_a_document_that_was_created_while_shards_could_not_split_stays_deflated(cluster):
     admin, client = await cluster.admin_client(), await cluster.client()
     await admin.change_namespace("default", eviction="noevict")
