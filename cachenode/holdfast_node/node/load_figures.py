@@ -19,7 +19,7 @@ HOT_SHARE = 0.5
 """A key with more than this share of the samples is hot. No split spreads its load."""
 SAMPLES_MIN = 100
 REFRESH_EVERY = 2.0
-"""Seconds for which the statistics of a shard are reused: finding its middle key visits all its buckets."""
+"""Seconds for which the statistics of a shard are reused."""
 CHANGE_SHARE = 0.1
 """The middle is found again sooner if the number or the size of the keys has changed by more than this."""
 

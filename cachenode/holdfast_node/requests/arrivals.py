@@ -59,18 +59,19 @@ class Arrivals:
     def add(self, request: Request) -> None:
         """Starts or refuses a decoded request after this has returned. Raises HoldfastError."""
         asked, call, op = request.asked, request.call, request.op
-        # Hurried requests stay apart, because the deadline of a batch decides how long it may wait.
-        hurry = int(1000 * (call.deadline - self._context.now())).bit_length()
+        # Only similar deadlines share a batch, because its deadline decides how long it may wait.
         if asked.session and request.is_write:
-            hurry = int(call.deadline / DEADLINE_STEP_S)
+            deadline_class = int(call.deadline / DEADLINE_STEP_S)
+        else:
+            deadline_class = int(1000 * (call.deadline - self._context.now())).bit_length()
         # Writes that return values stay apart, because a lack of memory for one refuses the later ones. So do
         # the rows of a PutMany: the shard may slow them down, but not a single write with them.
         kind = None
         if op.kind != GET:
             kind = request.is_write, answers_values(op), asked.is_row, op.feature and op.consumer
         alike = (
-            asked.namespace, asked.session, asked.token, kind, hurry, call.caller.batch_key, call.is_admitted,
-            call.is_forwarded,
+            asked.namespace, asked.session, asked.token, kind, deadline_class, call.caller.batch_key,
+            call.is_admitted, call.is_forwarded,
         )  # fmt: skip
         if (cohort := self._cohorts.get(alike)) is None:
             cohort = self._cohorts[alike] = Cohort(alike, self._expire_overdue)

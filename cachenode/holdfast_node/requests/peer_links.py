@@ -13,7 +13,7 @@ import asyncio
 import itertools
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
@@ -186,9 +186,9 @@ class PeerLink(Link):
         if clock_ms:
             self._clock_ahead_ms = clock_ms - 1000 * self._owner.now()
 
-    def _on_welcome(self, welcome: Any) -> None:
-        self._learn_clock(welcome.clock_ms)
-        owner = self._owner
+    def _on_welcome(self, first: wire.StreamResponse) -> None:
+        self._learn_clock(first.clock_ms)
+        owner, welcome = self._owner, first.welcome
         owner.contacted.add(self.address)
         owner.on_welcome(self.node)
         owner.note_answer(self.address, has_answered=True)

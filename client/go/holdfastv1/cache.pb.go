@@ -5427,9 +5427,7 @@ type Welcome struct {
 	// Whether the node supports StreamRequest.forward.
 	Forwards bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
 	// Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices.
-	TakesDevices bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
-	// Internal: as StreamResponse.clock_ms.
-	ClockMs       uint64 `protobuf:"varint,16,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	TakesDevices  bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5567,13 +5565,6 @@ func (x *Welcome) GetTakesDevices() bool {
 		return x.TakesDevices
 	}
 	return false
-}
-
-func (x *Welcome) GetClockMs() uint64 {
-	if x != nil {
-		return x.ClockMs
-	}
-	return 0
 }
 
 // The clock of one shard.
@@ -7950,7 +7941,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\agoodbye\x18\x03 \x01(\bR\agoodbye\x12\x12\n" +
 	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
 	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12\x19\n" +
-	"\bclock_ms\x18\x06 \x01(\x04R\aclockMs\"\xcd\x04\n" +
+	"\bclock_ms\x18\x06 \x01(\x04R\aclockMs\"\xb2\x04\n" +
 	"\aWelcome\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -7971,8 +7962,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
 	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\x12\x1a\n" +
 	"\bforwards\x18\x0e \x01(\bR\bforwards\x12#\n" +
-	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\x12\x19\n" +
-	"\bclock_ms\x18\x10 \x01(\x04R\aclockMs\"=\n" +
+	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\"=\n" +
 	"\n" +
 	"GroupStamp\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +

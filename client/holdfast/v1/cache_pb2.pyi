@@ -2736,7 +2736,6 @@ class Welcome(_message.Message):
     TAKES_TRACES_FIELD_NUMBER: _builtins.int
     FORWARDS_FIELD_NUMBER: _builtins.int
     TAKES_DEVICES_FIELD_NUMBER: _builtins.int
-    CLOCK_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The name of the cluster."""
     node: _builtins.int
@@ -2765,8 +2764,6 @@ class Welcome(_message.Message):
     """Whether the node supports StreamRequest.forward."""
     takes_devices: _builtins.bool
     """Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices."""
-    clock_ms: _builtins.int
-    """Internal: as StreamResponse.clock_ms."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -2797,11 +2794,10 @@ class Welcome(_message.Message):
         takes_traces: _builtins.bool = ...,
         forwards: _builtins.bool = ...,
         takes_devices: _builtins.bool = ...,
-        clock_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "clock_ms", b"clock_ms", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

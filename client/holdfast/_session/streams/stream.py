@@ -291,7 +291,8 @@ class NodeStream(Link):
         if self.is_connecting:
             self._on_slow_welcome()
 
-    def _on_welcome(self, welcome: Any) -> None:
+    def _on_welcome(self, first: wire.StreamResponse) -> None:
+        welcome = first.welcome
         self.is_awaited = False
         self.forwards = welcome.forwards
         self.feature_level = welcome.feature_level

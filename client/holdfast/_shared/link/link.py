@@ -104,7 +104,7 @@ class Link(ABC):
         """Returns the next frame, after a call of `_frame_sent`. Empty: there is none."""
 
     @abstractmethod
-    def _on_welcome(self, welcome: Any) -> None:
+    def _on_welcome(self, first: wire.StreamResponse) -> None:
         """The node has sent its first message. An exception ends the link."""
 
     @abstractmethod
@@ -141,7 +141,7 @@ class Link(ABC):
             if first is EOF:
                 self._why = self._why or "closed before the welcome"
                 return
-            self._welcomed(wire.StreamResponse.FromString(first).welcome)
+            self._welcomed(wire.StreamResponse.FromString(first))
             writer = self._loop.create_task(self._write_frames(rpc))
             writer.add_done_callback(lambda _: self.abandon(""))  # a failed write ends the reading too
             await self._read_both_paths(rpc)
@@ -178,14 +178,15 @@ class Link(ABC):
             self._backlog_timer = self._loop.call_later(self._backlog_s, self._check_welcome)
             self._on_slow_welcome()
 
-    def _welcomed(self, welcome: Any) -> None:
+    def _welcomed(self, first: wire.StreamResponse) -> None:
+        welcome = first.welcome
         self.node = welcome.node
         self._window = max(1, welcome.frames_in_flight_max)
         self.liveness.can_ping = welcome.answers_pings
         self.target = self._dialer.target(self.address, self._hello, welcome)
         self.liveness.record_message(self._loop.time(), is_answer=True)  # measures the distance to the node
         self.ready = self.was_welcomed = True
-        self._on_welcome(welcome)
+        self._on_welcome(first)
 
     async def _end(self, writer: asyncio.Task[None] | None) -> None:
         self.ready = False
