@@ -9,6 +9,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
+from xxhash import xxh3_128
 
 from tests.fuzz.protobufs import pack, unpack
 
@@ -46,7 +47,11 @@ def check_snapshot(kind: Any, chunk_type: Any, data: bytes) -> bool:
     *chunks, last = unpack(data)
     with suppress(DecodeError):
         end = chunk_type.FromString(last)
-        end.tail.sha256 = hashlib.sha256(b"".join(len(c).to_bytes(4, "little") + c for c in chunks)).digest()
+        sealed = b"".join(len(chunk).to_bytes(4, "little") + chunk for chunk in chunks)
+        if getattr(end.tail, "xxh3", b""):
+            end.tail.xxh3 = xxh3_128(sealed).digest()
+        else:
+            end.tail.sha256 = hashlib.sha256(sealed).digest()
         last = end.SerializeToString()
     try:
         state = _restore(kind, [*chunks, last])

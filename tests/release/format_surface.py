@@ -13,6 +13,7 @@ from tests.release.comparing import differences
 ADDED: Final[dict[str, int]] = {
     "layouts <BQ": 7,
     "layouts <HHH17s": 7,
+    "versions shard snapshot 5": 7,
     "messages holdfast_node.v1.MemoryReport replicas": 7,
     "messages holdfast_node.v1.ReplicaMemory": 7,
     "messages holdfast_node.v1.NamespaceMetadata uncompressed": 7,
@@ -21,6 +22,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Chunk dictionary": 7,
     "messages holdfast_node.v1.Records pages": 7,
     "messages holdfast_node.v1.Page": 7,
+    "messages holdfast_node.v1.Tail xxh3": 7,
     "messages holdfast_node.v1.Events blocks": 7,
     "messages holdfast_node.v1.EventBlock": 7,
     "messages holdfast.v1.Change bounded": 7,
@@ -101,7 +103,12 @@ def describe() -> Described:
             "data directory": data_directory.FORMAT,
             "placement entry": placement_commands.VERSION,
             "placement snapshot": [image.FORMAT, image.LEVEL_FORMAT],
-            "shard snapshot": [snapshot.FORMAT, snapshot.SIFTING_FORMAT, snapshot.LEVEL_FORMAT],
+            "shard snapshot": [
+                snapshot.FORMAT,
+                snapshot.SIFTING_FORMAT,
+                snapshot.LEVEL_FORMAT,
+                snapshot.XXH3_FORMAT,
+            ],
             "files": [records.MAGIC.hex(), files._MAGIC.hex(), committed_index._MAGIC.hex()],
         },
         "layouts": sorted(

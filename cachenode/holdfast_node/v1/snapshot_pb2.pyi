@@ -772,6 +772,7 @@ class Tail(_message.Message):
     APPLIED_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     SHA256_FIELD_NUMBER: _builtins.int
+    XXH3_FIELD_NUMBER: _builtins.int
     keys: _builtins.int
     """Number of keys, and their size as counted for the budget."""
     bytes: _builtins.int
@@ -781,6 +782,8 @@ class Tail(_message.Message):
     events: _builtins.int
     sha256: _builtins.bytes
     """SHA-256 over all earlier chunks, each as u32 little-endian length and bytes."""
+    xxh3: _builtins.bytes
+    """From format 5, in its place: XXH3 with 128 bits over the same bytes."""
     def __init__(
         self,
         *,
@@ -790,10 +793,11 @@ class Tail(_message.Message):
         applied: _builtins.int = ...,
         events: _builtins.int = ...,
         sha256: _builtins.bytes = ...,
+        xxh3: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "bytes", b"bytes", "events", b"events", "keys", b"keys", "sessions", b"sessions", "sha256", b"sha256"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "bytes", b"bytes", "events", b"events", "keys", b"keys", "sessions", b"sessions", "sha256", b"sha256", "xxh3", b"xxh3"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,6 +13,7 @@ from holdfast_cli.commands import CommandError, note
 MODULES: Final = (
     "pysyncobj",
     "sortedcontainers",
+    "xxhash",
     "zstandard",
     "prometheus_client",
     "grpc_health",

@@ -24,6 +24,7 @@ from typing import cast
 from google.protobuf.message import DecodeError as WireError
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
+from xxhash import xxh3_128
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.content import Content
@@ -50,6 +51,8 @@ SIFTING_FORMAT = 3
 """Used while inherited events are still being filtered. An older release would trim the history too early."""
 LEVEL_FORMAT = 4
 """Used above feature level 0. The level in the head then decides what else the chunks may contain."""
+XXH3_FORMAT = 5
+"""Used from feature level 7. SHA-256 would take a quarter of the time in which pages are written."""
 # Bounds of a chunk with many small items, and of a step of a digest. Each takes about a millisecond.
 _APPLIED_PER_CHUNK = 200
 _EVENTS_PER_CHUNK = 200
@@ -152,7 +155,7 @@ class Image:
 
     def chunks(self) -> Iterator[bytes]:
         """The state in pieces of at most about 256 KiB. A single larger value exceeds that."""
-        seal = hashlib.sha256()
+        seal = _seal_for(self._format())
         for chunk in self._parts():
             data = chunk.SerializeToString()
             seal.update(_SIZE.pack(len(data)))
@@ -164,8 +167,11 @@ class Image:
             sessions=len(self._applied),
             applied=sum(len(applied) for *_, applied in self._applied),
             events=self._event_count,
-            sha256=seal.digest(),
         )
+        if self._format() == XXH3_FORMAT:
+            tail.xxh3 = seal.digest()
+        else:
+            tail.sha256 = seal.digest()
         yield pb.Chunk(tail=tail).SerializeToString()
 
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
@@ -189,9 +195,14 @@ class Image:
         yield from self._session_chunks()
         yield from self._event_chunks()
 
+    def _format(self) -> int:
+        if self.level >= feature_levels.PAGES_LEVEL:
+            return XXH3_FORMAT
+        return LEVEL_FORMAT if self.level else SIFTING_FORMAT if self.sift_entries else FORMAT
+
     def _head(self) -> pb.Head:
         head = pb.Head(
-            format=LEVEL_FORMAT if self.level else SIFTING_FORMAT if self.sift_entries else FORMAT,
+            format=self._format(),
             level=self.level,
             revision=self.revision,
             stamp_ms=self.stamp_ms,
@@ -305,6 +316,11 @@ class Image:
         if promoted := self._mirrored.promoted_revision:
             digest.update(b"promoted %d %d" % (promoted, self._mirrored.has_unstored_removals))
         return digest
+
+
+def _seal_for(snapshot_format: int) -> hashlib._Hash | xxh3_128:
+    """The hash over all chunks. It detects damage, and is no signature."""
+    return xxh3_128() if snapshot_format == XXH3_FORMAT else hashlib.sha256()
 
 
 def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
@@ -436,7 +452,7 @@ class Builder:
         self.seal_state = SealState()
         # The line of the latest events. Closed lines come first, then the own one.
         self._line = 0
-        self._seal = hashlib.sha256()
+        self._seal = _seal_for(FORMAT)
         self._dictionaries: list[Dictionary | None] = [None]
         self._has_head = False
         self._is_done = False
@@ -478,10 +494,11 @@ class Builder:
             raise ValueError("the chunk has an unknown part; a newer release may have written it")
 
     def _take_head(self, head: pb.Head) -> None:
-        if not FORMAT <= head.format <= LEVEL_FORMAT:
+        if not FORMAT <= head.format <= XXH3_FORMAT:
             raise ValueError(
-                f"format {head.format} is not known; this release reads {FORMAT} to {LEVEL_FORMAT}"
+                f"format {head.format} is not known; this release reads {FORMAT} to {XXH3_FORMAT}"
             )
+        self._seal = _seal_for(head.format)
         space = self.space
         space.level = feature_levels.known(head.level)
         space.set_policy(policy_of(head.policy))
@@ -593,6 +610,6 @@ class Builder:
         seen = (pages.key_count, pages.byte_count, len(sessions.table), sessions.record_count, events)
         if seen != (tail.keys, tail.bytes, tail.sessions, tail.applied, tail.events):
             raise ValueError(f"counts differ: the chunks hold {seen}")
-        if tail.sha256 != self._seal.digest():
+        if (tail.xxh3 or tail.sha256) != self._seal.digest():
             raise ValueError("the digest over the chunks differs")
         self._is_done = True

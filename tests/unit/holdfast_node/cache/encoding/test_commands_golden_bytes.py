@@ -261,6 +261,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Tail.applied": (4, 4),
     "Tail.events": (5, 4),
     "Tail.sha256": (6, 12),
+    "Tail.xxh3": (7, 12),
     "Seal.plan": (1, 4),
     "Seal.decides": (2, 8),
     "Seal.targets": (3, 11),

@@ -142,9 +142,9 @@ def chunks_of(state: State) -> list[bytes]:
 
 def test_a_snapshot_of_another_format_is_refused() -> None:
     """The message names the unknown format."""
-    for unknown in (1, 5):
+    for unknown in (1, 6):
         head = pb.Chunk(head=pb.Head(format=unknown))
-        refused([head.SerializeToString()], f"format {unknown} is not known; this release reads 2 to 4")
+        refused([head.SerializeToString()], f"format {unknown} is not known; this release reads 2 to 5")
     refused([b""], "first chunk")
     refused([b"\xff"], "chunk refused")
 
