@@ -258,7 +258,7 @@ class PreviousNotKeptError(HoldfastError):
 
 class SomeFailedError(HoldfastError):
     """At least one operation of `get_many` or `put_many` failed. Reason and message are those of the first
-    failure.
+    failure, in the order of sending.
 
     Attributes:
         outcomes: one entry for each operation, in the order given: its result or its HoldfastError.

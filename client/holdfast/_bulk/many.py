@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, nullcontext
@@ -163,8 +163,7 @@ async def run_all(
         for call in in_flight:
             if not call.cancel() and not call.cancelled():
                 call.exception()  # mark it as retrieved, or asyncio would log it
-    as_given = [outcomes[at] for at in sorted(range(len(order)), key=order.__getitem__)]
-    return _results(as_given, has_effect=level == WRITE)
+    return _results(outcomes, order, has_effect=level == WRITE)
 
 
 def _order_of_sending(
@@ -177,16 +176,16 @@ def _order_of_sending(
     """
     if len(operations) <= WIDE_FRAME_OPERATIONS_MAX:
         return range(len(operations))
-    order: list[int] = []
-    runs = defaultdict[int, list[int]](list)
+    runs: list[list[int]] = []
+    latest: dict[int, list[int]] = {}  # by group
     for position, (key, _) in enumerate(operations):
         shard = shards.locate(namespace, key)
-        run = runs[shard.group if shard else 0]
+        group = shard.group if shard else 0
+        if (run := latest.get(group)) is None or len(run) == SHARD_RUN:
+            run = latest[group] = []
+            runs.append(run)
         run.append(position)
-        if len(run) == SHARD_RUN:
-            order += run
-            run.clear()
-    return [*order, *chain.from_iterable(runs.values())]
+    return list(chain.from_iterable(runs))
 
 
 def _waits_for_limit(
@@ -237,13 +236,16 @@ def _submit(
         return failed
 
 
-def _results(outcomes: Sequence[T | HoldfastError], *, has_effect: bool) -> list[T]:
-    """The results, if every operation succeeded. Raises SomeFailedError otherwise."""
+def _results(as_sent: Sequence[T | HoldfastError], order: Sequence[int], *, has_effect: bool) -> list[T]:
+    """The results in the given order, if every operation succeeded. Raises SomeFailedError otherwise."""
+    outcomes = list(as_sent)
+    for position, outcome in zip(order, as_sent, strict=True):
+        outcomes[position] = outcome
     results = [outcome for outcome in outcomes if not isinstance(outcome, HoldfastError)]
-    failures = [outcome for outcome in outcomes if isinstance(outcome, HoldfastError)]
+    failures = [outcome for outcome in as_sent if isinstance(outcome, HoldfastError)]
     if not failures:
         return results
-    first = failures[0]
+    first = failures[0]  # later ones may only have waited behind it
     refused = not results and all(failure.outcome is Outcome.REFUSED for failure in failures)
     raise SomeFailedError(
         first.reason,

@@ -58,12 +58,47 @@ async def turns(count=5):
         await asyncio.sleep(0)
 
 
+def ten_shards():
+    """A key's first digit names its shard."""
+    backend, cuts = Slow(), [b"", *(b"%d" % digit for digit in range(1, 10)), b""]
+    ranges, replicas = enumerate(map(KeyRange, cuts, cuts[1:]), 1), (Replica(1, "node:1"),)
+    backend.map = ShardMap(1, [Shard("default", keys, group, 1, replicas, 1) for group, keys in ranges])
+    return backend
+
+
+def test_a_list_that_is_sorted_by_shard_keeps_its_order():
+    """Otherwise a later shard that is down would hold up keys of an earlier one."""
+
+    async def run():
+        backend, given = ten_shards(), [(b"0", b"")] * 100 + [(b"1", b"")] * 2000
+        task = asyncio.create_task(many.run_all(backend, "default", given, 0, 5.0, put_result))
+        await turns()
+        assert backend.sent == given[: many.IN_FLIGHT_MAX]
+        task.cancel()
+
+    counted_time.run(run())
+
+
+def test_the_error_of_a_long_list_is_that_of_the_first_operation_that_was_sent_and_failed():
+    async def run():
+        backend, given = ten_shards(), [(b"%d" % (n % 10), b"") for n in range(1000)]
+        task = asyncio.create_task(many.run_all(backend, "default", given, 0, 5.0, put_result))
+        await turns()
+        first, second, *others = backend.calls
+        backend.answer(first)
+        second.set_exception(error(Reason.NO_QUORUM, "the cause"))
+        for call in others:
+            call.set_exception(error(Reason.DEADLINE, "a consequence"))
+        with pytest.raises(SomeFailedError, match="the cause") as raised:
+            await task
+        assert raised.value.outcomes[10].reason is Reason.NO_QUORUM
+
+    counted_time.run(run())
+
+
 def test_a_long_list_is_sent_in_runs_for_one_shard_and_answered_in_the_given_order():
     async def run():
-        backend, cuts = Slow(), [b"", *(b"%d" % digit for digit in range(1, 10)), b""]
-        ranges = enumerate(map(KeyRange, cuts, cuts[1:]), 1)
-        replicas = (Replica(1, "node:1"),)
-        backend.map = ShardMap(1, [Shard("default", keys, group, 1, replicas, 1) for group, keys in ranges])
+        backend = ten_shards()
         given = [(b"%d" % (n % 10), b"%03d" % n) for n in range(1000)]
         task = asyncio.create_task(many.run_all(backend, "default", given, 0, 5.0, put_result))
         await turns()
