@@ -19,6 +19,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch, encode_expire, encode_level
+from holdfast_node.cache.keyspace.dictionary import train
 from holdfast_node.cache.policy import Consumer, Eviction, Policy
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.cache.state import State
@@ -141,7 +142,7 @@ def comparable(result):
     )
 
 
-def fingerprint(seed, monkeypatch):
+def fingerprint(seed, monkeypatch, dictionaries=()):
     """Also checks that an image keeps its digest while the next entry is applied."""
     monkeypatch.setattr("holdfast_node.cache.keyspace.pages.PAGE_KEYS_MAX", 4)
     monkeypatch.setattr("holdfast_node.cache.keyspace.event_log.BLOCK_EVENTS", 3)
@@ -152,6 +153,9 @@ def fingerprint(seed, monkeypatch):
     state.keep_events = True
     state.apply(encode_level(STAMP, IDEMPOTENCY_LEVEL))
     for _ in range(ENTRIES):
+        start = b""
+        for dictionary in dictionaries:
+            start = state.pages.recompress(start or b"", dictionary)
         entry = log.next(state.revision)
         digest_before = state.digest() if log.rng.random() < 0.15 else None
         image = digest_before and state.freeze()
@@ -169,6 +173,17 @@ def fingerprint(seed, monkeypatch):
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_results_events_and_digest_are_those_of_the_release(seed, monkeypatch):
     assert fingerprint(seed, monkeypatch) == json.loads(RELEASED.read_text())[seed]
+
+
+@pytest.mark.parametrize("seed", range(0, SEEDS, 3))
+def test_compression_changes_no_result_event_or_digest(seed, monkeypatch):
+    """Neighbouring pages get different dictionaries, which are used even where they gain nothing."""
+    monkeypatch.setattr("holdfast_node.cache.keyspace.page._COMPRESSED_MIN", 1)
+    monkeypatch.setattr("holdfast_node.cache.keyspace.page.KEPT_SHARE_MAX", 100)
+    dictionaries = [train([b"%b %d" % (word * 20, n) for n in range(500)]) for word in (b"on", b"off")]
+
+    assert all(dictionaries)
+    assert fingerprint(seed, monkeypatch, dictionaries * 2) == json.loads(RELEASED.read_text())[seed]
 
 
 def test_many_new_keys_leave_no_page_too_large():
