@@ -350,7 +350,7 @@ SETTINGS: tuple[Setting, ...] = (
         "wal.total_bytes_max",
         int,
         1024 * MIB,
-        "Maximum size of the WAL. Above it, groups write snapshots so that old segments can be deleted.",
+        "Above this size of the WAL, groups write snapshots so that old segments can be deleted.",
         32 * MIB,
         MIB * MIB,
         unit="bytes",

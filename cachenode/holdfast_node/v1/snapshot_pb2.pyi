@@ -103,7 +103,7 @@ class Head(_message.Message):
     then no event is dropped. 0: all are filtered.
     """
     level: _builtins.int
-    """The feature level of the group. Above 0 only in format 4."""
+    """The feature level of the group. Above 0 only from format 4."""
     renewed_ms: _builtins.int
     """Level 4. Of a source: when its lease on writes was last renewed, by the group's clock."""
     promoted_revision: _builtins.int
