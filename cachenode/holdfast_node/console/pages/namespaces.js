@@ -17,10 +17,10 @@ import { namespaceBadge } from "./overview/findings.js";
 
 const nameOf = (row) => row.namespace.name;
 
-function memoryOf(row) {
+function sizeGaugeOf(row) {
   const used = sizeOf(row, "bytes");
   if (used === null) return UNKNOWN;
-  return html`<${Gauge} label="Memory" value=${used} max=${capacityOf(row)} warnAt=${fullAt(row)}>
+  return html`<${Gauge} label="Size" value=${used} max=${capacityOf(row)} warnAt=${fullAt(row)}>
     ${sizeText(row, "bytes", format.bytes)}
   <//>`;
 }
@@ -42,7 +42,7 @@ const COLUMNS = [
     (row) => sizeOf(row, "keys"),
     (_, row) => sizeText(row, "keys", format.count),
   ),
-  { ...figure("Memory", (row) => sizeOf(row, "bytes")), cell: memoryOf },
+  { ...figure("Size", (row) => sizeOf(row, "bytes")), cell: sizeGaugeOf },
   rate("Reads", "readsPerS"),
   rate("Writes", "writesPerS"),
   figure("Hit ratio", (row) => row.rates?.hitRatio ?? null, format.percent),
@@ -53,7 +53,7 @@ const COLUMNS = [
 function Summary({ namespaces, total }) {
   const size = (field, write) => totalText(namespaces, field, write);
   return html`<${RateStats} row=${{ rates: total }}>
-    <${Stat} label="Memory" value=${size("bytes", format.bytes)} hint="Keys: ${size("keys", format.count)}" />
+    <${Stat} label="Size" value=${size("bytes", format.bytes)} hint="Keys: ${size("keys", format.count)}" />
   <//>`;
 }
 

@@ -100,7 +100,7 @@ const NAMESPACE_COLUMNS = [
   { title: "Namespace", cell: (row) => namespaceLink(row.namespace.name) },
   { title: "State", cell: namespaceBadge },
   figure("Keys", (row) => sizeText(row, "keys", format.count)),
-  figure("Memory", (row) => sizeText(row, "bytes", format.bytes)),
+  figure("Size", (row) => sizeText(row, "bytes", format.bytes)),
   figure("Reads", (row) => rateText(row, "readsPerS")),
   figure("Writes", (row) => rateText(row, "writesPerS")),
   figure("Hit ratio", (row) => format.percent(row.rates?.hitRatio ?? null)),

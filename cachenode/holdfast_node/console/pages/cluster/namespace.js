@@ -42,7 +42,7 @@ const CHARTS = [
   { label: "Read latency", write: format.duration, series: percentiles("read") },
   { label: "Write latency", write: format.duration, series: percentiles("write") },
   { label: "Hit ratio", write: format.percent, series: lines({ hitRatio: "Gets that found their key" }), max: 1 },
-  { label: "Memory", write: format.bytes, series: lines({ bytes: "Keys and values" }) },
+  { label: "Size", write: format.bytes, series: lines({ bytes: "Keys and values" }) },
   { label: "Removed keys", write: format.rate, series: lines({ evictionsPerS: "Evicted", expiriesPerS: "Expired" }) },
 ];
 const RATES = ["readsPerS", "writesPerS", "refusalsPerS", "evictionsPerS", "expiriesPerS"];
@@ -107,7 +107,7 @@ function limitsOf(row, counters) {
   const bandwidth = (value) => `${format.bytes(value)}/s`;
   return [
     {
-      label: "Memory",
+      label: "Size",
       used: sizeOf(row, "bytes"),
       max: capacityOf(row),
       write: format.bytes,
@@ -240,7 +240,7 @@ function Figures({ row, points }) {
   return html`
     ${row.rates.isPartial && html`<${Notice} tone="warn">A node has reported no statistics. Rates, hit ratio and latency cover only the other nodes.<//>`}
     <${RateStats} row=${row}>
-      <${Stat} label="Memory" value=${sizeText(row, "bytes", format.bytes)} hint="Keys: ${sizeText(row, "keys", format.count)}" />
+      <${Stat} label="Size" value=${sizeText(row, "bytes", format.bytes)} hint="Keys: ${sizeText(row, "keys", format.count)}" />
       ${isCopy(row) && html`<${Stat} label="Mirror's age" value=${format.duration(ageMsOf(row))} hint="Behind its source" />`}
     <//>
     <div class="columns three">${CHARTS.map(chart)}</div>
