@@ -116,7 +116,24 @@ async def run_all(
             cluster cannot serve it.
     """
     order = _order_of_sending(backend.map, namespace, operations)
-    operations = [operations[position] for position in order]
+    ordered = [operations[position] for position in order]
+    outcomes = await _run_in_order(
+        backend, namespace, ordered, level, timeout_s, result_of, extend_deadline=extend_deadline
+    )
+    return _results(outcomes, order, has_effect=level == WRITE)
+
+
+async def _run_in_order(
+    backend: Backend,
+    namespace: str,
+    operations: Sequence[tuple[bytes, Kind]],
+    level: int,
+    timeout_s: float,
+    result_of: Callable[[Answer], T],
+    *,
+    extend_deadline: bool,
+) -> list[T | HoldfastError]:
+    """Keeps a window of operations in flight, and returns the outcome of each."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
@@ -163,7 +180,7 @@ async def run_all(
         for call in in_flight:
             if not call.cancel() and not call.cancelled():
                 call.exception()  # mark it as retrieved, or asyncio would log it
-    return _results(outcomes, order, has_effect=level == WRITE)
+    return outcomes
 
 
 def _order_of_sending(
