@@ -409,7 +409,7 @@ class Attempts:
         )
 
     def _stall_before(self, failure: HoldfastError, now: float) -> float:
-        """Returns the ms before the call's first NO_QUORUM or DISK_FULL, if it has waited long for that.
+        """Returns the ms before the call's first NO_QUORUM or DISK_FULL.
 
         Nodes that wake from a stall need an election first, so the patience must start only then.
         """
@@ -417,8 +417,7 @@ class Attempts:
         if failure.reason not in (Reason.NO_QUORUM, Reason.DISK_FULL) or not waits_out_silence:
             return 0.0
         if self._stalled_ms is None:
-            waited_ms = 1000 * (now - self.began)
-            self._stalled_ms = waited_ms if waited_ms >= DEFAULT.no_quorum_patience_ms else 0.0
+            self._stalled_ms = 1000 * (now - self.began)
         return self._stalled_ms
 
     def note(self, failure: HoldfastError) -> None:

@@ -287,3 +287,12 @@ def test_a_device_never_retries_at_once_and_keeps_to_the_time_it_was_given():
     assert (
         attempts_of(DEVICE).failed(error(Reason.BUSY, "full", retry_after_ms=900), 0.0, 0.9).after_ms == 900
     )
+
+
+@pytest.mark.parametrize("stall_s", [0, 1.9, 12])
+def test_a_missing_majority_is_retried_for_two_seconds_from_the_first_refusal(stall_s):
+    attempts, refusal = attempts_of(is_write=False), error(Reason.NO_QUORUM, "no leader")
+
+    decisions = [attempts.failed(refusal, stall_s + later_s, 0.0) for later_s in (0, 1.9, 2.1)]
+
+    assert [type(decision) for decision in decisions] == [RetryOtherNode, RetryOtherNode, GiveUp]
