@@ -63,6 +63,7 @@ class Observed:
         held: leases that their holders believe in at the end.
         stored: the written keys that the cluster has at the end.
         copies: by name, what a client has at the end, and what the cluster has in its place.
+        earlier_fields: by device, the settings that it had received before the failure.
         ended: by name, the errors with which watches ended.
         failures: steps of the run that did not succeed.
     """
@@ -78,6 +79,7 @@ class Observed:
     held: set[Token] = field(default_factory=set)
     stored: dict[str, str] | None = None
     copies: dict[str, tuple[Mapping[str, Any], Mapping[str, Any]]] = field(default_factory=dict)
+    earlier_fields: dict[str, set[str]] = field(default_factory=dict)
     ended: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
@@ -123,7 +125,10 @@ def findings(seen: Observed) -> Iterator[tuple[str, str]]:
             yield "session", f"the {client} did not find its own write of {key}, and was not told"
     yield from _of_locks(seen)
     for name, (own, true) in seen.copies.items():
-        wrong = sorted(key for key in own.keys() | true.keys() if own.get(key) != true.get(key))
+        keys, earlier = own.keys() | true.keys(), seen.earlier_fields.get(name, set())
+        if earlier.isdisjoint(true):  # A device keeps its settings if the cluster has lost all of them.
+            keys -= earlier
+        wrong = sorted(key for key in keys if own.get(key) != true.get(key))
         if wrong and name not in seen.ended:
             key = wrong[0]
             yield "copy", f"{name}: {len(wrong)} differ, such as {key}: {own.get(key)}, not {true.get(key)}"

@@ -244,8 +244,12 @@ class Users:
 
     async def _sync(self, name: str) -> None:
         point, settings = self._devices[name]
+        began_ms = now_ms()
         changes = await self._client.devices.sync(name, point, {"up": True})
-        self._devices[name] = changes.point, changes.applied_to(settings)
+        settings = changes.applied_to(settings)
+        self._devices[name] = changes.point, settings
+        if began_ms < self._seen.killed_ms:
+            self._seen.earlier_fields[name] = set(settings)
 
     # ---- the end ----
 

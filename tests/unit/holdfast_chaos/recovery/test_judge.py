@@ -67,6 +67,9 @@ def fenced(lock, at_ms, *later):
         ("copy", {"copies": {"watch": ({"a": "v"}, {})}}),
         ("copy", {"copies": {"watch": ({}, {"a": "v"})}}),
         (None, {"copies": {"watch": ({"a": "v"}, {})}, "ended": {"watch": "COMPACTED"}}),
+        (None, {"copies": {"lamp": ({"a": 1, "c": 3}, {"c": 3})}, "earlier_fields": {"lamp": {"a"}}}),
+        ("copy", {"copies": {"lamp": ({"a": 1}, {"c": 3})}, "earlier_fields": {"lamp": {"a"}}}),
+        ("copy", {"copies": {"lamp": ({"a": 1, "b": 2}, {"a": 1})}, "earlier_fields": {"lamp": {"a", "b"}}}),
     ],
 )
 def test_an_observation_breaks_exactly_its_rule(rule, changes):
