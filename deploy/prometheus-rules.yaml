@@ -314,7 +314,8 @@ groups:
           action: "Give the node a dedicated core, and stop its host from swapping."
       - alert: HoldfastBackupOld
         # For a daily backup. max: a node that was down or is new has not heard of the latest one.
-        expr: time() - (max by (cluster) (holdfast_backup_timestamp_seconds) > 0) > 30 * 3600
+        # abs: a time in the future comes from a wrong clock, so the real age is unknown.
+        expr: abs(time() - (max by (cluster) (holdfast_backup_timestamp_seconds) > 0)) > 30 * 3600
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -52,7 +52,10 @@ def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> It
 def backup_problems(reports: Iterable[Report], now_ms: int) -> Iterable[Problem]:
     """Many caches need no backup, so a cluster that never had one has no problem."""
     latest_ms = max((report.answer.backup_ms for report in reports), default=0)
-    if latest_ms and (age_s := (now_ms - latest_ms) / 1000) > BACKUP_AGE_S_MAX:
+    age_s = (now_ms - latest_ms) / 1000
+    if -age_s > BACKUP_AGE_S_MAX:
+        yield Problem("backup-old", "the age of the latest backup is unknown, because a clock was ahead")
+    elif latest_ms and age_s > BACKUP_AGE_S_MAX:
         yield Problem("backup-old", f"the latest backup is {age_text(age_s)} old")
 
 

@@ -286,3 +286,10 @@ def test_no_step_of_a_picture_covers_more_than_one_shard():
     found = Picture(Overview("test", 1, shards, [], [], None, {}), {}, 0)
 
     assert {len(found.shards) for _ in found.fill(None)} == {0, 1, 2, 3, 4, 5}
+
+
+def test_a_backup_from_the_future_does_not_pass_for_a_recent_one():
+    now_ms = 10**12
+    reports = [Report(pb.ListReplicasResponse(backup_ms=now_ms + 30 * 86_400_000), 0)]
+
+    assert [finding.kind for finding in checks.backup_problems(reports, now_ms)] == ["backup-old"]
