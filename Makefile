@@ -73,6 +73,9 @@ proto: setup ## regenerate the committed stubs from proto/
 docs: setup ## regenerate the tables in docs/reference from the code, and the Grafana dashboards from their source
 	$(PY) tests/repo/reference.py --write
 	$(PY) -m tests.repo.dashboards
+site: setup ## build the manual, with search and the Python API reference, into build/site; a broken link fails it
+	PATH="$(CURDIR)/.venv/bin:$$PATH" mkdocs build
+	@echo 'To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site'
 dist: setup #: build the wheel, source package, three client packages, image, chart and checksums in dist/ (root; BASE=, PACKAGES=)
 	.ci/dist
 dist-cluster: #: start three nodes from the image in dist/, as the image's user, then put and get a key (root)
@@ -160,7 +163,7 @@ bench-scale: setup #: measure scaling curves: shards, keys, values, callers, wat
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all dist dist-cluster test-all test-slow test-stress test-hosts vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted virtual chaos \
+.PHONY: help help-all dist dist-cluster test-all test-slow test-stress test-hosts vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs site sim sim-planted virtual chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients \
   deploy-systemd deploy-docker deploy-kubernetes manifests
