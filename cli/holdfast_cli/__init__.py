@@ -1,12 +1,12 @@
-"""The command line, `holdfast`.
+"""The `holdfast` command line.
 
-It needs the extra `cli` (click, rich, tomlkit). The commands `dev` and `serve` also need the extra `server`.
+It needs the `cli` extra (click, rich, tomlkit). The `dev` and `serve` commands also need the `server` extra.
 
 Only this package uses click and rich. Importing it imports neither of them, so that the script can print a
-sentence instead of a traceback when the extra is not installed.
+short message instead of a traceback when the extra is not installed.
 
-Start with commands.py. data/ reads and writes keys, admin/ operates a cluster by way of calls.py,
-server/ runs nodes, tools/bench/ measures a cluster.
+Start reading at commands.py. data/ reads and writes keys, admin/ operates a cluster through calls.py, server/
+runs nodes, and tools/bench/ measures a cluster.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _EXTRAS_OF_COMMANDS = {"dev": "server", "serve": "server", "worker": "worker"}
 
 
 def _command_name(arguments: list[str]) -> str:
-    """Finds the command without click. Every option that can precede it takes a value."""
+    """Returns the name of the command in the arguments, without using click.
+
+    This relies on the fact that every option that can precede the command takes a value.
+    """
     words = iter(arguments)
     for word in words:
         if not word.startswith("-"):
@@ -48,7 +51,7 @@ def _print_defect(_kind: object, problem: BaseException, _trace: object) -> None
 
 
 def main() -> None:
-    """Entry point of the `holdfast` script."""
+    """Runs the command line. This is the entry point of the `holdfast` script."""
     if os.getpid() == 1:  # in a container, process 1 has no default action for SIGTERM
         signal.signal(signal.SIGTERM, lambda *_: os._exit(128 + signal.SIGTERM))
     elif signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -57,13 +60,13 @@ def main() -> None:
         for number in (
             signal.SIGHUP,
             signal.SIGUSR1,
-        ):  # tools that rotate logs send them, also during a start
+        ):  # log rotation tools send these signals, even during startup
             signal.signal(number, signal.SIG_IGN)
     sys.excepthook = _print_defect
-    atexit.register(gc.freeze)  # spares every command a last search for garbage among all loaded modules
+    atexit.register(gc.freeze)  # skips the final garbage collection over all loaded modules
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # None if it is closed
-            stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # as keys and values are stored
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # keys and values are UTF-8
     try:
         from holdfast_cli.app import root
 

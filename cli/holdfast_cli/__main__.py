@@ -1,4 +1,4 @@
-"""`python -m holdfast_cli`: the same as the `holdfast` script."""
+"""Makes `python -m holdfast_cli` equivalent to the `holdfast` script."""
 
 from __future__ import annotations
 

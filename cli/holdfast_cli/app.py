@@ -62,7 +62,8 @@ $ holdfast get device/17/brightness
 $ holdfast shard list
 """
 
-# Heading in `holdfast --help` -> command -> the module that registers it, and its line there.
+# Maps each heading of `holdfast --help` to its commands, and each command to the module that registers it and
+# to its summary line.
 GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
     "For everybody": {
         "dev": (dev, "Runs a local cluster, until Ctrl-C or for one command."),
@@ -122,7 +123,7 @@ HIDDEN = {"op": plan}
 
 
 class Root(Noun):
-    """Loads a command's module when the command is asked for, as the docs of click describe it."""
+    """The root group. It loads each command's module on first use, as click's docs describe."""
 
     def main(
         self, args: Sequence[str] | None = None, prog_name: str | None = None,
@@ -154,30 +155,30 @@ class Root(Noun):
         sys.exit(problem.exit_code)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Called by click. Keeps the words, which suggestions repeat."""
+        """Parses the arguments, and saves the original words so that suggestions can quote them."""
         ctx.meta[WORDS] = tuple(args)
         return super().parse_args(ctx, args)
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
-        """All names, in alphabetical order, with the hidden ones."""
+        """Returns all command names in alphabetical order, including the hidden ones."""
         return sorted([*COMMANDS, *HIDDEN])
 
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
-        """The command, or None."""
+        """Loads and returns the named command, or returns None if there is no such command."""
         module = COMMANDS[name][0] if name in COMMANDS else HIDDEN.get(name)
         if module is not None and name not in self.commands:
             module.register(self)
         return self.commands.get(name)
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Writes the commands, grouped by who needs them. Loads none of them."""
+        """Writes the list of commands, grouped by audience, without loading any of them."""
         width = max(map(len, COMMANDS))
         for heading, group in GROUPS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), text) for name, (_, text) in group.items()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Completes the name of a command or an option. Loads no command."""
+        """Completes the name of a command or an option, without loading any command."""
         names = (name for name in sorted(COMMANDS) if name.startswith(incomplete))
         options = click.Command.shell_complete(self, ctx, incomplete)
         return [*(CompletionItem(name, help=COMMANDS[name][1]) for name in names), *options]

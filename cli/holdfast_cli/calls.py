@@ -1,4 +1,7 @@
-"""How a command calls the admin client: `ask(options, lambda admin: admin.get_map(pb.GetMapRequest()))`."""
+"""Helpers that commands use to call the admin client.
+
+A typical call is `ask(options, lambda admin: admin.get_map(pb.GetMapRequest()))`.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ Work: TypeAlias = Callable[["Connection"], Awaitable[Answer]]
 
 
 def open_admin(options: Options) -> Connection:
-    """The admin client for the command's cluster. Use it as an async context manager."""
+    """Returns an admin client for the command's cluster, to use as an async context manager."""
     try:
         return connection.Connection.to(
             options.endpoints, options.timeout_s, pin=options.pin, **options.credentials
@@ -33,7 +36,10 @@ def open_admin(options: Options) -> Connection:
 
 @contextmanager
 def sendable() -> Iterator[None]:
-    """Makes wrong usage of what protobuf refuses: text that is not UTF-8, a number that is too large."""
+    """Turns protobuf's rejection of a value, such as a number out of range, into a usage error.
+
+    Text that is not valid UTF-8 is rejected in the same way.
+    """
     try:
         yield
     except ValueError as problem:
@@ -44,7 +50,10 @@ def ask(
     options: Options, work: Work[Answer], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
     continues: str = "",
 ) -> Answer:  # fmt: skip
-    """Connects, runs `work` with the client and returns its answer. For the other arguments see `run`."""
+    """Connects to the cluster, runs `work` with the admin client, and returns its result.
+
+    The keyword arguments are passed on to `run`.
+    """
     if writes:
         options.note_cluster()
 

@@ -1,15 +1,15 @@
-"""What every command shares: how it is declared, the options all commands take, how it runs and how it fails.
+"""Declares and runs commands, and defines their common options and exit codes.
 
-- `verb` and `noun` register commands. Each needs examples, which its help page shows; registering one without
-  examples fails.
-- `Options` holds --endpoints, --tls-*, --timeout and --output. They may come before or after the verb.
-- `run` runs a command's coroutine. Failures become one sentence and an exit code: 0 ok, 1 error, 2 usage,
-  3 refused (nothing was changed), 4 outcome unknown.
+`verb` and `noun` register commands and groups. Each needs examples for its help page, and registering one
+without examples fails. As in kubectl, each example starts by saying what it does.
 
-Data goes to stdout, everything else to stderr (`note`).
+`Options` holds --endpoints, --tls-*, --timeout and --output, which may come before or after the subcommand.
 
-Examples open with what they do, as kubectl's do. What commands print is in output.py, the types of their
-arguments in parameters.py.
+`run` runs a command's coroutine, and turns a failure into one sentence and an exit code: 0 ok, 1 error, 2
+usage, 3 refused (nothing was changed), 4 outcome unknown.
+
+Data goes to stdout, and everything else goes to stderr through `note`. Output formatting is in output.py, and
+the argument types are in parameters.py.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ EXIT_USAGE = 2
 EXIT_REFUSED = 3
 EXIT_UNKNOWN = 4
 
-# Where the root's context keeps the words of the command line.
+# The key under which the root click context stores the words of the command line.
 WORDS = "holdfast.words"
 
 Returned = TypeVar("Returned")
@@ -80,7 +80,6 @@ class ExamplesMixin:
     examples = ""
 
     def format_epilog(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Called by click at the end of a help page."""
         if self.examples:
             formatter.write("\nExamples:\n" + textwrap.indent(self.examples, "  ") + "\n")
         formatter.write("\nExit codes: 0 ok, 1 error, 2 usage, 3 refused (no effect), 4 outcome unknown\n")
@@ -90,7 +89,7 @@ class Verb(ExamplesMixin, click.Command):
     """A command that does something, such as `shard split`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Called by click. Explains how to pass a value that looks like an option, such as -5."""
+        """Parses the arguments, explaining how to pass a value such as -5 that looks like an option."""
         count = len(args)
         try:
             return super().parse_args(ctx, args)
@@ -123,7 +122,7 @@ class Noun(ExamplesMixin, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Called by click. Suggests a command when there is none of this name."""
+        """Resolves a subcommand's name, and suggests another if there is no such subcommand."""
         name = args[0]
         if self.get_command(ctx, name) is None and not name.startswith("-") and not ctx.resilient_parsing:
             raise click.UsageError(f"There is no command {name!r}. {suggestions.hint(self, ctx, name)}", ctx)
@@ -131,7 +130,10 @@ class Noun(ExamplesMixin, click.Group):
 
 
 def verb(group: click.Group, name: str, examples: str) -> Callable[[Callable[..., Any]], Verb]:
-    """Registers a function as a command. Its first argument is `Options`, its docstring the help page."""
+    """Returns a decorator that registers a function as a subcommand of `group`.
+
+    The function receives `Options` as its first argument, and its docstring becomes the help page.
+    """
 
     def register(function: Callable[..., Any]) -> Verb:
         command = click.command(name, cls=Verb)(click.pass_obj(function))
@@ -161,10 +163,10 @@ def _check_examples(name: str, examples: str) -> str:
 
 
 class Options:
-    """The options of all commands, and the context that completes them. click passes them as `obj`.
+    """The options common to all commands, with defaults from a context. click passes them as `obj`.
 
-    What was typed counts more than the environment, and that more than the current context. The current
-    context is not used with endpoints from elsewhere: its namespace may not exist there.
+    The command line overrides the environment, which overrides the current context. The current context is
+    ignored if the endpoints come from elsewhere, because its namespace may not exist in that cluster.
     """
 
     def __init__(self, connect: Callable[..., AbstractAsyncContextManager[Client]] | None = None) -> None:
@@ -172,11 +174,11 @@ class Options:
         self.given: dict[str, Any] = {}  # field -> its value on the command line or in the environment
         self.typed: set[str] = set()  # the fields that were given on the command line
         self._is_cluster_noted = False
-        self.run_coroutine: Callable[[Coroutine[Any, Any, Any]], Any] | None = None  # of `holdfast shell`
+        self.run_coroutine: Callable[[Coroutine[Any, Any, Any]], Any] | None = None  # set by `holdfast shell`
 
     @cached_property
     def context(self) -> Context | None:
-        """The context that is used. Raises click.UsageError if there is none of the given name."""
+        """The context in use, if any. Raises click.UsageError if the named context does not exist."""
         if "context" not in self.given and "endpoints" in self.given:
             return None
         known = context_file.read()
@@ -193,17 +195,20 @@ class Options:
 
     @cached_property
     def pin(self) -> Pin:
-        """Keeps all connections of the command in the cluster that its first one has reached."""
+        """The pin that ties all of the command's connections to the first cluster that it reached."""
         return identity.Pin()
 
     @property
     def tls(self) -> Tls | bool:
-        """The `tls` of `holdfast.connect`."""
+        """The `tls` argument for `holdfast.connect`."""
         found = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
         return found if any(found) else endpoint_syntax.demands_tls(self.endpoints)
 
     def _setting(self, field: str) -> str | None:
-        """A context that was typed counts more than the environment, which is meant for another cluster."""
+        """Returns a setting from the command line, the environment or the context.
+
+        An explicit --context overrides the environment, which is then meant for another cluster.
+        """
         if field in self.typed or (field in self.given and "context" not in self.typed):
             return self.given[field] or None
         return getattr(self.context, field, None)
@@ -224,7 +229,7 @@ class Options:
 
     @property
     def timeout_s(self) -> float:
-        """The time limit for an operation."""
+        """The timeout for each operation."""
         of_context = self.context.timeout_s if self.context and "timeout_s" not in self.given else None
         return float(self.given.get("timeout_s") or of_context or DEFAULT_TIMEOUT_S)
 
@@ -235,18 +240,24 @@ class Options:
 
     @property
     def output(self) -> str:
-        """Table or json."""
+        """The output format, "table" or "json"."""
         return str(self.given.get("output", "table"))
 
     @staticmethod
     def of_cluster(name: str, timeout_s: float) -> Options:
-        """Options for a second cluster, by context or endpoints, without the first one's credentials."""
+        """Returns options for a second cluster, given as a context name or as endpoints.
+
+        They do not inherit the first cluster's credentials.
+        """
         options, field = Options(), "endpoints" if ":" in name else "context"
         options.given, options.typed = {field: name, "timeout_s": timeout_s}, {field}
         return options
 
     def note_cluster(self) -> None:
-        """Names the cluster before it is changed, once, if a context chose it: nobody typed its address."""
+        """Prints which cluster is about to be changed, if its address came from a context.
+
+        The user has not typed the address in that case. The message is printed at most once.
+        """
         is_from_context = self.context is not None and self.context.endpoints == self.endpoints
         if is_from_context and not self._is_cluster_noted and not self.is_json:
             assert self.context is not None
@@ -255,7 +266,7 @@ class Options:
 
     @property
     def connect(self) -> Callable[..., AbstractAsyncContextManager[Client]]:
-        """Connects a client: `holdfast.connect`, unless a test has another."""
+        """The function that connects a client: `holdfast.connect`, unless a test replaces it."""
         return self._connect or holdfast.connect
 
     @property
@@ -265,7 +276,6 @@ class Options:
 
     @property
     def is_json(self) -> bool:
-        """Whether to print JSON."""
         return self.output == "json"
 
     def __repr__(self) -> str:
@@ -273,9 +283,10 @@ class Options:
 
 
 def _store_as(field: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
-    """Stores a value in `Options` if it is given: the option may be on the other side of the verb.
+    """Returns a click callback that stores an option's value in `Options` if it was given.
 
-    An environment variable is read on both sides, and must not replace what was typed.
+    The option may appear before or after the subcommand. Its environment variable is read in both positions,
+    and must not override a value from the command line.
     """
 
     def callback(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
@@ -291,7 +302,7 @@ def _store_as(field: str) -> Callable[[click.Context, click.Parameter, Any], Any
 
 
 def output_option(function: Function) -> Function:
-    """-o table|json."""
+    """Adds the -o/--output option to a command."""
     return click.option(
         "-o", "--output", type=click.Choice(["table", "json"]), expose_value=False,
         callback=_store_as("output"), help="Output format. Default: table.",
@@ -304,7 +315,7 @@ def complete_context(_ctx: click.Context, _parameter: click.Parameter, typed: st
 
 
 def tls_options(function: Function) -> Function:
-    """--tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file."""
+    """Adds --tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file to a command."""
     function = click.option(
         "--token-file", metavar="FILE", expose_value=False, callback=_store_as("token_file"),
         help="File with your API token. You can set HOLDFAST_TOKEN instead.",
@@ -327,7 +338,10 @@ def tls_options(function: Function) -> Function:
 
 
 def endpoints_option(function: Function) -> Function:
-    """--endpoints, --context and --timeout. Eager, because they decide the default of --namespace."""
+    """Adds --endpoints, --context, --timeout and the TLS options to a command.
+
+    The first three are eager, because they determine the default of --namespace.
+    """
     function = tls_options(function)
     function = click.option(
         "--timeout", type=SECONDS, expose_value=False, callback=_store_as("timeout_s"), is_eager=True,
@@ -352,7 +366,7 @@ def _namespace_or_default(ctx: click.Context, _parameter: click.Parameter, given
 
 
 def namespace_option(function: Function) -> Function:
-    """-n."""
+    """Adds the -n/--namespace option to a command."""
     return click.option(
         "-n", "--namespace", callback=_namespace_or_default,
         help=f"Namespace of the keys. Default: the context's namespace, or {DEFAULT_NAMESPACE!r}.",
@@ -360,17 +374,17 @@ def namespace_option(function: Function) -> Function:
 
 
 def cluster_options(function: Function) -> Function:
-    """--endpoints, --timeout and --output: for every command that connects to a cluster."""
+    """Adds the connection and output options, for a command that connects to a cluster."""
     return endpoints_option(output_option(function))
 
 
 def in_namespace(function: Function) -> Function:
-    """-n and `cluster_options`."""
+    """Adds -n/--namespace and the `cluster_options` to a command."""
     return cluster_options(namespace_option(function))
 
 
 def dry_run_option(function: Function) -> Function:
-    """--dry-run."""
+    """Adds the --dry-run option to a command."""
     return click.option(
         "--dry-run", is_flag=True, help="Show what the command would do, without changing anything."
     )(function)  # fmt: skip
@@ -380,14 +394,18 @@ def dry_run_option(function: Function) -> Function:
 
 
 def exit_code_of(problem: HoldfastError) -> int:
-    """3: nothing was changed. 4: the outcome is unknown. 1: it was applied, but its result is lost."""
+    """Returns the exit code for an error.
+
+    The code is 3 if nothing was changed, 4 if the outcome is unknown, and 1 if the change was applied but its
+    result is lost.
+    """
     if problem.outcome is Outcome.REFUSED:
         return EXIT_REFUSED
     return EXIT_ERROR if isinstance(problem, PreviousNotKeptError) else EXIT_UNKNOWN
 
 
 def explain(problem: HoldfastError) -> str:
-    """The error for a person: the problem, whether anything was changed, when to retry."""
+    """Describes an error for the user: what failed, whether anything changed, and when to retry."""
     parts = [str(problem)]
     # In other errors, `field` is a marker for programs, not something that the user has given.
     is_argument = problem.reason is Reason.INVALID and not isinstance(problem, MethodNotSupportedError)
@@ -406,24 +424,24 @@ def run(
     work: Coroutine[Any, Any, Returned], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
     continues: str = "",
 ) -> Returned:  # fmt: skip
-    """Runs a command's coroutine. Raises CommandError with a sentence and an exit code.
+    """Runs a command's coroutine, and converts its failures to CommandError.
 
     Args:
-        work: the coroutine.
-        writes: an interrupted command may have changed something.
-        next_step: which command helps after a refusal. The server's message gives the reason.
-        if_unknown: the same after a failure whose outcome is unknown.
-        continues: what continues in the cluster after Ctrl-C, and which command follows it.
+        work: The coroutine.
+        writes: Whether the command may have changed something if it is interrupted.
+        next_step: Which command helps after a refusal. The server's message gives the reason.
+        if_unknown: Which command helps after a failure whose outcome is unknown.
+        continues: What continues in the cluster after Ctrl-C, and which command follows it.
     """
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or gRPC prints each failed handshake, in its own words
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # otherwise gRPC logs every failed handshake itself
     context = click.get_current_context(silent=True)
     options = context.find_object(Options) if context is not None else None
     try:
-        # Here, because Ctrl-C may come while asyncio loads.
+        # This is inside the try block because Ctrl-C may arrive while asyncio loads.
         run_coroutine = (options and options.run_coroutine) or asyncio.run
         return run_coroutine(work)  # type: ignore[no-any-return]
     except HoldfastError as problem:
-        if isinstance(problem, admin_failures.UnansweredError):  # no node has seen it: neither 3 nor 4
+        if isinstance(problem, admin_failures.UnansweredError):  # no node saw the request, so exit with 1
             has_choice = isinstance(problem, admin_failures.UnreachableError)
             advice = " Use --endpoints HOST:PORT[,...] to choose other nodes" * has_choice
             raise CommandError(problem.message + advice) from None
@@ -447,7 +465,10 @@ def run(
 
 
 def note_age(ages_ms: Iterable[int | None]) -> None:
-    """Prints how old the answers of a mirror may be. 0: from the primary; None or 2^32 - 1: not known."""
+    """Prints how stale a mirror's responses may be.
+
+    An age of 0 means that the primary responded, and None or 2^32 - 1 means that the age is unknown.
+    """
     ages = set(ages_ms)
     if ages & {None, 2**32 - 1}:
         note("this cluster is not the primary, and may lack any number of changes")
@@ -456,5 +477,5 @@ def note_age(ages_ms: Iterable[int | None]) -> None:
 
 
 def note(text: str) -> None:
-    """Prints to stderr: progress, explanations, hints. Secrets become ***."""
+    """Prints progress, an explanation or a hint to stderr, with secrets redacted."""
     click.echo(redact(text, guess=False), err=True)

@@ -45,7 +45,6 @@ INSTALL = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "completion", EXAMPLES)(completion)
 
 

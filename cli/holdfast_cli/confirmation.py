@@ -8,7 +8,10 @@ import click
 
 
 def confirm_deletion(namespace: str, confirm: str | None) -> None:
-    """Returns if `confirm`, or what a person types on a terminal, is the name. Raises click.UsageError."""
+    """Requires the namespace's name as confirmation, from `confirm` or a prompt on a terminal.
+
+    Raises click.UsageError if the name is missing or wrong.
+    """
     if confirm is None and is_interactive():
         confirm = click.prompt(f"This deletes all keys of {namespace}. Type its name to confirm", err=True)
     if confirm is None:
@@ -18,5 +21,5 @@ def confirm_deletion(namespace: str, confirm: str | None) -> None:
 
 
 def is_interactive() -> bool:
-    """Whether a person can answer."""
+    """Returns whether stdin is a terminal, so that a person can answer a prompt."""
     return sys.stdin.isatty()

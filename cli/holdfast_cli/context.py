@@ -68,7 +68,6 @@ $ holdfast context rename prod eu-prod
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "context", "Manages contexts: saved connection settings for clusters.", EXAMPLES)
     verb(group, "add", _ADD)(add)
     verb(group, "list", _LIST)(list_contexts)
@@ -90,7 +89,7 @@ def _fields(found: context_file.Context, current: str | None) -> dict[str, Any]:
 
 
 def _used(options: Options, known: context_file.Contexts) -> str | None:
-    """The name of the context that commands use here."""
+    """Returns the name of the context that commands currently use."""
     name: str | None = options.given.get("context") or known.current
     return name
 
@@ -158,7 +157,10 @@ def add(
 
 
 def _typed(options: Options, field: str) -> str | None:
-    """An option of the command line. Files get their full path: the context is used in other folders."""
+    """Returns an option's value if it was given on the command line, or else None.
+
+    File paths are made absolute, because the context will be used from other folders.
+    """
     if field not in options.typed:
         return None
     value: str = options.given[field]

@@ -1,4 +1,4 @@
-"""Contexts: names for clusters, in the config file of the command line.
+"""Reads and writes contexts, the named clusters in the command line's config file.
 
     current = "prod"
 
@@ -28,7 +28,7 @@ from holdfast_cli.safe_files import locked, replace_file
 
 
 class Context(NamedTuple):
-    """A named cluster. None: not set in the context."""
+    """The connection settings of a named cluster. A field is None if the context does not set it."""
 
     name: str
     endpoints: str
@@ -42,19 +42,22 @@ class Context(NamedTuple):
 
     @property
     def timeout_s(self) -> float | None:
-        """The timeout in seconds."""
         return None if self.timeout is None else SECONDS.parse(self.timeout)
 
 
 class Contexts(NamedTuple):
-    """The file's content. current: the name of the context that commands use; it may be missing."""
+    """The contents of the config file.
+
+    Attributes:
+        current: The name of the context that commands use. That context may not exist.
+    """
 
     path: Path
     current: str | None
     named: dict[str, Context]
 
     def get(self, name: str) -> Context:
-        """The context of this name. Raises click.UsageError with the names that exist."""
+        """Returns the named context, or raises a click.UsageError that lists the existing names."""
         if name not in self.named:
             known = f"the contexts are {', '.join(sorted(self.named))}" if self.named else "there are none"
             raise click.UsageError(
@@ -65,14 +68,14 @@ class Contexts(NamedTuple):
 
 
 def config_path() -> Path:
-    """Where the config file is, or would be."""
+    """Returns the path of the config file, which may not exist."""
     if chosen := os.environ.get("HOLDFAST_CONFIG"):
         return Path(chosen)
     return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "holdfast" / "config.toml"
 
 
 def read() -> Contexts:
-    """Reads the file. Raises click.ClickException if it is damaged."""
+    """Reads the config file, or raises click.ClickException if it is damaged."""
     path = config_path()
     text = _text(path)
     if not text:
@@ -89,11 +92,14 @@ def read() -> Contexts:
 
 
 class _WrongContentError(Exception):
-    """The file is TOML, but not ours."""
+    """The file is valid TOML, but not a valid config file."""
 
 
 def init_state(name: str) -> str:
-    """How far `holdfast cluster init` has come with this context: see setup/founding.py."""
+    """Returns how far `holdfast cluster init` has progressed for this context.
+
+    The states are defined in setup/founding.py.
+    """
     import tomllib
 
     return str(tomllib.loads(_text(config_path())).get("contexts", {}).get(name, {}).get("init", ""))
@@ -141,10 +147,13 @@ def _context(name: str, table: Any) -> Context:
 
 @contextmanager
 def changing() -> Iterator[Any]:
-    """Yields the document of the file, which tomlkit reads, and stores it. Raises click.ClickException."""
+    """Yields the config file as a tomlkit document, and saves it when the block ends.
+
+    Raises click.ClickException if the file is damaged or cannot be written.
+    """
     import tomlkit  # keeps comments and unknown keys
 
-    path = config_path().resolve()  # a link stays one
+    path = config_path().resolve()  # so that a symlink is not replaced
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with locked(path.parent):

@@ -1,4 +1,4 @@
-"""How a failed command ends: a sentence on stderr, or with `-o json` one JSON object, and the exit code."""
+"""Reports a failed command on stderr, as a sentence or, with `-o json`, as a JSON object."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _OUTCOMES = {EXIT_REFUSED: "REFUSED", EXIT_UNKNOWN: "UNKNOWN"}
 
 
 def asks_for_json(words: Sequence[str]) -> bool:
-    """Whether the command line has `-o json`. Reads the words: a wrong command line is not parsed."""
+    """Returns whether the command line has `-o json`.
+
+    It scans the raw words, because an invalid command line has not been parsed.
+    """
     options = words[: words.index("--")] if "--" in words else words
     chosen = ""
     for word, following in zip(options, [*options[1:], ""], strict=False):
@@ -29,7 +32,7 @@ def asks_for_json(words: Sequence[str]) -> bool:
 
 
 def report(problem: click.ClickException, *, as_json: bool) -> None:
-    """Prints the problem to stderr, without secrets: click repeats what was typed."""
+    """Prints the error to stderr, redacting secrets because click echoes what was typed."""
     if as_json:
         click.echo(json.dumps(failure_fields(problem)), err=True)
     else:
@@ -38,7 +41,7 @@ def report(problem: click.ClickException, *, as_json: bool) -> None:
 
 
 def failure_fields(problem: click.ClickException) -> dict[str, Any]:
-    """The JSON fields of a failure."""
+    """Returns the JSON fields that describe a failure."""
     cause = problem.cause if isinstance(problem, CommandError) else None
     fields: dict[str, Any] = {
         "error": redact(problem.format_message()),
@@ -50,13 +53,13 @@ def failure_fields(problem: click.ClickException) -> dict[str, Any]:
 
 
 def _details(cause: HoldfastError) -> dict[str, Any]:
-    """The node's details besides the reason. `revision` 0: the key does not exist."""
+    """Returns the error's details other than its reason. Revision 0 means that the key is absent."""
     known = {"field": cause.field, "retry_after_ms": cause.retry_after_ms, "leader": cause.leader}
     revision = {"revision": cause.revision} if cause.reason is Reason.CONDITION_FAILED else {}
     return revision | {name: value for name, value in known.items() if value}
 
 
 def unexpected(problem: OSError) -> CommandError:
-    """A failure of the system, such as a full disk under the output."""
+    """Converts an operating system error, such as a full disk under stdout, to a CommandError."""
     where = f"{problem.filename}: " if problem.filename else "cannot write the output: "
     return CommandError(f"{where}{problem.strerror or problem}", EXIT_ERROR)

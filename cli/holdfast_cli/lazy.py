@@ -45,13 +45,13 @@ __all__ = [
 
 
 def load_on_use(package: str, *names: str) -> None:
-    """Makes modules of `package` its attributes without running them."""
+    """Exposes the named modules as attributes of `package`, to be loaded on first use."""
     for name in names:
         setattr(sys.modules[package], name, on_use(f"{package}.{name}"))
 
 
 def on_use(name: str) -> ModuleType:
-    """The module, which runs when one of its attributes is used: the recipe in the docs of importlib."""
+    """Returns a module that loads on first attribute access, using the recipe from importlib's docs."""
     if name in sys.modules:
         return sys.modules[name]
     spec = find_spec(name)
@@ -65,9 +65,9 @@ def on_use(name: str) -> ModuleType:
 
 
 class _SdkModule:
-    """A proxy for a module of the SDK. Unlike `on_use` it puts nothing into sys.modules.
+    """A lazy proxy for an SDK module. Unlike `on_use`, it puts nothing into sys.modules.
 
-    A generated module needs those that it imports to have run, since they register their messages.
+    A generated module needs the modules that it imports to have run, because they register their messages.
     """
 
     def __init__(self, name: str) -> None:

@@ -35,18 +35,23 @@ Item = TypeVar("Item")
 Fields: TypeAlias = dict[str, Any]
 """An object of the JSON output."""
 Columns: TypeAlias = Mapping[str, str | tuple[str, Callable[[Any], object]] | Callable[[Item], object]]
-"""Heading -> cell: a JSON field, a field and how to write it if not null, or a function of the item."""
+"""The columns of a table, by heading.
+
+Each cell comes from a JSON field, from a field with a function that formats it unless it is null, or from a
+function of the item.
+"""
 
 DRY_RUN = "dry run: nothing was changed"
 
-# Control characters but TAB and the ends of lines, other ends of lines, and marks that reverse text.
+# Matches control characters other than TAB and line endings, Unicode line separators, and marks that reverse
+# the direction of text.
 _CONTROLS = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
 
 # ---- bytes -------------------------------------------------------------------------
 
 
 def parse_bytes(text: str) -> bytes:
-    """Bytes as a person types them: text or `base64:...`. Raises click.BadParameter."""
+    """Parses an argument given as text or `base64:...`, or raises click.BadParameter."""
     raw = text.encode(errors="surrogateescape")  # an argument that is not UTF-8 keeps its bytes
     if not text.startswith(BASE64):
         return raw
@@ -60,13 +65,13 @@ def parse_bytes(text: str) -> bytes:
 
 
 def steers_terminal(data: bytes) -> bool:
-    """Whether a terminal would do more than show the text: stored text must not move its cursor."""
+    """Returns whether printing the data could control a terminal, such as by moving its cursor."""
     text = text_of(data)
     return text is None or _CONTROLS.search(text) is not None
 
 
 def bytes_field(name: str, data: bytes | None) -> Fields:
-    """The JSON field of some bytes: `name`, or `name`_b64 if they are not UTF-8."""
+    """Encodes bytes as the JSON field `name`, or as `name`_b64 if they are not UTF-8."""
     if data is None:
         return {name: None}
     text = text_of(data)
@@ -77,7 +82,7 @@ def bytes_field(name: str, data: bytes | None) -> Fields:
 
 
 def served_fields(served: Served | None) -> Fields:
-    """The JSON fields that every read has: its level, the node that answered, and how fresh the answer is."""
+    """Returns the JSON fields of every read: its level, the serving node, and its freshness."""
     if served is None:
         return {"level": None, "served_by": None, "applied_index": None, "age_ms": None, "by_lease": None}
     return {
@@ -90,7 +95,7 @@ def served_fields(served: Served | None) -> Fields:
 
 
 def served_text(served: Served | None) -> str:
-    """The same for a person."""
+    """Describes a read's level, the node that served it, and its freshness."""
     if served is None:
         return "node not known"
     age = "age not known" if served.age_ms is None else f"age {served.age_ms} ms"
@@ -99,7 +104,7 @@ def served_text(served: Served | None) -> str:
 
 
 def shard_fields(shard: Shard) -> Fields:
-    """The JSON fields of a shard."""
+    """Returns the JSON fields of a shard. The bounds of a hashed shard are in hex."""
     start, end = shard.range
     if shard.units is None:
         bounds = bytes_field("start", start) | bytes_field("end", end)
@@ -118,7 +123,7 @@ def shard_fields(shard: Shard) -> Fields:
 
 
 def namespace_text(namespace: str) -> str:
-    """A namespace. The placement group has none, and is marked as such."""
+    """Returns the namespace's name, or "(placement)" for the placement group, which has none."""
     return namespace or "(placement)"
 
 
@@ -126,12 +131,15 @@ def namespace_text(namespace: str) -> str:
 
 
 def json_fields(message: Any, names: str = "") -> Fields:
-    """The fields of a message as JSON. An enum is a word, and absent bytes and `optional` messages are null.
+    """Converts a protobuf message to JSON fields.
+
+    An enum becomes a word, and absent bytes and absent `optional` messages become null.
 
     Args:
-        message: any protobuf message.
-        names: the fields in order, separated by spaces. `pid?` is null if it is not set: a field that is not
-            optional is then 0 or empty. Default: all fields but hashes of secrets and the text forms of keys.
+        message: Any protobuf message.
+        names: The fields to include, in order and separated by spaces. A name with a question mark, such as
+            `pid?`, is null if the field is unset, which for a non-optional field means 0 or empty. The
+            default is all fields except hashes of secrets and the text forms of keys.
     """
     known = message.DESCRIPTOR.fields_by_name
     public = (
@@ -165,7 +173,7 @@ def _json_value(field: Any, value: Any) -> Any:
 
 
 def time_text(ms: int) -> str:
-    """A point in time. Empty for 0."""
+    """Formats a Unix time in ms as an ISO 8601 UTC timestamp, or returns an empty string for 0."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ms / 1000)) if ms else ""
 
 
@@ -181,15 +189,15 @@ def print_rows(
     document: object = None,
     empty: str | None = None,
 ) -> None:
-    """Prints items as a JSON list, or as a table whose columns name their JSON fields.
+    """Prints items as a JSON list or as a table.
 
     Args:
-        options: choose which of the two.
-        items: one for each row.
-        columns: of the table.
-        fields: makes the JSON fields of an item. Default: the items are their fields.
-        document: the JSON output, if it is not the list.
-        empty: the text in place of a table without rows.
+        options: The options that select the output format.
+        items: One item for each row.
+        columns: The table's columns, which may refer to the JSON fields.
+        fields: Converts an item to JSON fields. By default the items already are JSON fields.
+        document: The JSON to print instead of the list.
+        empty: The text to print instead of a table without rows.
     """
     fields_of: Callable[[Any], Fields] = fields or dict
     rows = [(item, fields_of(item)) for item in items]
@@ -220,7 +228,7 @@ def print_result(options: Options, document: object, *sentences: str | None) -> 
 
 
 def print_line(options: Options, document: object, text: str) -> None:
-    """Prints a JSON document, or the line that is the result for a person. An empty line is left out."""
+    """Prints `document` with `-o json`, and otherwise prints `text` to stdout unless it is empty."""
     if options.is_json:
         print_json(document)
     elif text:
@@ -228,24 +236,27 @@ def print_line(options: Options, document: object, text: str) -> None:
 
 
 def print_change(options: Options, fields: Fields, explanation: str, text: str, *, dry_run: bool) -> None:
-    """Prints the changed thing as JSON, or the server's sentence about the change; without one, `text`."""
+    """Prints a changed object as JSON, or else the server's explanation, falling back to `text`."""
     document = {**fields, "explanation": explanation, "dry_run": dry_run}
     print_result(options, document, explanation or text, DRY_RUN * dry_run)
 
 
 def warn(options: Options, *warnings: str) -> None:
-    """As `remark`, for warnings."""
+    """Prints each non-empty warning to stderr, unless the output is JSON."""
     remark(options, *(f"warning: {text}" for text in warnings if text))
 
 
 def remark(options: Options, *sentences: str | None) -> None:
-    """Prints to stderr what a program finds in the JSON. Empty sentences are left out."""
+    """Prints each non-empty sentence to stderr, unless the output is JSON.
+
+    Use it for information that a program would find in the JSON.
+    """
     for text in () if options.is_json else filter(None, sentences):
         note(text)
 
 
 def print_json(document: Any) -> None:
-    """Prints one document."""
+    """Prints an indented JSON document to stdout."""
     click.echo(_escaped(json.dumps(document, indent=2, ensure_ascii=False)))
 
 
@@ -255,12 +266,12 @@ def print_json_line(document: Mapping[str, Any]) -> None:
 
 
 def json_line(document: Mapping[str, Any]) -> str:
-    """A document on one line, whatever a program counts as the end of a line."""
+    """Encodes a document as one line of JSON, escaping anything that could count as a line break."""
     return _escaped(json.dumps(document, ensure_ascii=False))
 
 
 def _escaped(document: str) -> str:
-    r"""Writes as \uXXXX what json leaves as it is, though a terminal or a reader of lines acts on it."""
+    """Escapes the characters that `json` leaves in but that a terminal or line reader acts on."""
     return _CONTROLS.sub(lambda found: "".join(f"\\u{ord(c):04x}" for c in found[0]), document)
 
 

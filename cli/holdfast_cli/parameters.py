@@ -52,8 +52,9 @@ _NEVER = "for a key that does not expire, write never or leave the ttl out (in a
 
 
 def parse_duration(text: str) -> float:
-    """A duration as people write it, in ms: 500ms, 30s, 5 min, 1h30m, 2 hours, 7d, PT1H. A bare number is
-    seconds.
+    """Parses a duration such as 500ms, 30s, 5 min, 1h30m, 2 hours, 7d or PT1H into ms.
+
+    A bare number is a number of seconds.
 
     Raises:
         ValueError: the text is not a duration, or has more than one meaning.
@@ -74,11 +75,11 @@ def parse_duration(text: str) -> float:
 
 
 def parse_ttl(text: str) -> int | None:
-    """A time to live in ms. None: `never` or no text, so the key does not expire.
+    """Parses a TTL into ms, or returns None for `never` or empty text, which mean no expiry.
 
     Raises:
-        ValueError: the text is not a duration, or is less than a millisecond. A script that computes what is
-            left of a time must not make a key that stays forever.
+        ValueError: The text is not a duration, or is less than a millisecond. A script that computes the
+            remaining time must not accidentally create a key that never expires.
     """
     if text.strip().lower() in ("", "never"):
         return None
@@ -98,7 +99,10 @@ def _ttl_option(text: str) -> int | None:
 
 
 def _size(text: str) -> int:
-    """64KiB, 256 MB, 1.5GiB; a bare number is bytes. K, M, G and T are powers of 1024 in every spelling."""
+    """Parses a size such as 64KiB, 256 MB or 1.5GiB into bytes.
+
+    A bare number is bytes. K, M, G and T are powers of 1024 however they are spelt.
+    """
     found = _SIZE.match(text.strip())
     if found is None:
         raise ValueError(f"{text!r} is not a size such as 64KiB, 256 MB, 1.5GiB")
@@ -113,7 +117,7 @@ def _size(text: str) -> int:
 
 
 def _limit(text: str, parse: Callable[[str], int]) -> int:
-    """A limit of a namespace. 0: `none`."""
+    """Parses a namespace limit with `parse`, or returns 0 for `none`."""
     if text.strip().lower() == "none":
         return 0
     if _ZERO.match(text.strip()):
@@ -134,7 +138,7 @@ def _bandwidth(text: str) -> int:
 
 
 def _count(text: str) -> int:
-    """500, 20k, 1.5M, 1G. k, M and G are powers of 1000."""
+    """Parses a count such as 500, 20k, 1.5M or 1G, where k, M and G are powers of 1000."""
     found = _COUNT.match(text.strip())
     if found is None:
         raise ValueError(f"{text!r} is not a count such as 500, 20k, 1.5M")
@@ -164,21 +168,24 @@ def _label(text: str) -> tuple[str, str]:
 
 
 def _hash_bound(text: str) -> bytes:
-    """8, 80c0, 8000000000000000: a 64-bit hash in hex. Trailing zeros may be left out."""
+    """Parses a 64-bit hash in hex, such as 8 or 80c0. Trailing zeros may be left out."""
     if not _HASH.match(text):
         raise ValueError(f"{text!r} is not 1 to 16 hex digits such as 80 or c000")
     return bytes.fromhex(text if len(text) % 2 == 0 else text + "0")
 
 
 class Parsed(_ParamType):
-    """A type for click. name: for help pages. parse: converts text, or raises ValueError."""
+    """A click parameter type based on a function that converts text or raises ValueError.
+
+    `name` is what help pages call the type.
+    """
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name
         self.parse = parse
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Called by click, also with defaults, which are values already."""
+        """Parses text, and passes other values through because click also converts defaults."""
         try:
             return self.parse(value) if isinstance(value, str) else value
         except ValueError as problem:
@@ -201,7 +208,10 @@ ID = click.IntRange(min=1)
 
 
 class NodeOrHost(click.IntRange):
-    """A number is the id of a node. Other text is a host or an address, and stays text: admin/hosts.py."""
+    """A parameter type for a node id, a host or an address.
+
+    A number becomes an int. Anything else stays text, which admin/hosts.py resolves.
+    """
 
     def __init__(self, most: int | None = None, *, least: int | None = 1) -> None:
         super().__init__(least, most)
@@ -222,7 +232,7 @@ class NodeOrHost(click.IntRange):
 
 
 class CountOrAuto(click.IntRange):
-    """A number from 1, or the word `auto`."""
+    """A parameter type for a positive number or the word `auto`."""
 
     def __init__(self, most: int) -> None:
         super().__init__(1, most)

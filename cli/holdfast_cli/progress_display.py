@@ -1,4 +1,4 @@
-"""Shows on stderr how far long work is, such as a plan or a backup."""
+"""Shows the progress of long-running work, such as a plan or a backup, on stderr."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeEl
 from holdfast_cli.commands import note
 
 Show: TypeAlias = Callable[[int, int, str], None]
-"""How a procedure reports its progress: `ProgressDisplay.show`."""
+"""A progress callback with the signature of `ProgressDisplay.show`."""
 
 
 class ProgressDisplay:
     """Shows progress on stderr: a bar on a terminal, otherwise a line for each new text."""
 
     def __init__(self, title: str, *, is_quiet: bool = False) -> None:
-        """is_quiet: print no lines, because the text changes all the time."""
+        """Creates the display. `is_quiet` suppresses the lines, for text that changes constantly."""
         self._is_quiet = is_quiet
         self._title = title
         self._last = ""

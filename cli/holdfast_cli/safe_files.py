@@ -1,4 +1,4 @@
-"""Changes files so that other commands, and a crash, see the old content or the new one."""
+"""Replaces files atomically, so that readers see the old or new contents even after a crash."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import IO
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Lets commands change the files of a folder one after the other."""
+    """Locks a folder so that commands change its files one at a time, except on Windows."""
     if sys.platform == "win32":
         yield
         return
@@ -28,15 +28,18 @@ def locked(folder: Path) -> Iterator[None]:
 
 
 def replace_file(path: Path, data: bytes, mode: int = 0o600, *, syncs: bool = True) -> None:
-    """Writes a file as a whole. Raises OSError. syncs: False if the caller syncs many files together."""
+    """Replaces a file's contents atomically, or raises OSError.
+
+    Pass `syncs=False` if the caller syncs many files together.
+    """
     with replacing(path, mode, syncs=syncs) as file:
         file.write(data)
 
 
 @contextmanager
 def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> Iterator[IO[bytes]]:
-    """A new file, which takes the place of `path` if the block succeeds. Raises OSError."""
-    from holdfast_raft.platform import operating_system  # here, because help pages load this module
+    """Yields a temporary file that replaces `path` if the block succeeds. May raise OSError."""
+    from holdfast_raft.platform import operating_system  # late, because help pages load this module
 
     file = tempfile.NamedTemporaryFile(dir=path.parent, delete=False)  # noqa: SIM115 - renamed below
     try:

@@ -1,4 +1,4 @@
-"""What a wrong command line was probably meant to be: verbs of other tools, misspelt ones, values like -5."""
+"""Suggests corrections for misspelt commands, other tools' commands, and values such as -5."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import click
 
-# What people type who know Redis, etcd, kubectl or SQL -> our command.
+# Maps each command to the words that users of Redis, etcd, kubectl or SQL might type instead.
 _COMMANDS = {
     "put": "set add insert write store save update upsert create setnx setex psetex mset edit",
     "get": "read fetch cat mget show select exists value",
@@ -37,7 +37,7 @@ _COMMANDS = {
     "--help": "help man usage",
     "--version": "version",
 }
-# The same below a noun, if it has that command.
+# Synonyms for subcommands, which apply if the group has that subcommand.
 _VERBS = {
     "list": ("ls", "all", "ps", "get", "status", "show"),
     "show": ("get", "describe", "info", "status", "inspect", "cat", "view"),
@@ -60,14 +60,14 @@ _VERBS = {
     "locate": ("find", "where", "key"),
     "top": ("hot", "busy", "load"),
 }
-# A noun -> the noun that has its missing verbs: `mqtt list` is `job list`.
+# Maps a group to the group that has its missing subcommands. For example, `mqtt list` is `job list`.
 _NEIGHBOURS = {"mirror": "job", "mqtt": "job", "write-behind": "job", "plan": "shard", "op": "plan"}
-# More commands than this are a list to search, and no suggestion.
+# More candidates than this would be a list to search through rather than a suggestion.
 LIKELY_MAX = 3
 
 
 def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
-    """What to type in place of a command that the group lacks. Without a good guess, where to look."""
+    """Suggests a command to replace an unknown one, or says where to find the list of commands."""
     root, word = ctx.find_root(), typed.lower()
     own = _visible(group, ctx)
     if word in own:
@@ -83,7 +83,7 @@ def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
         neighbour = _NEIGHBOURS.get(group.name or "", "")
         if not likely and word in _visible(_visible(root.command, root).get(neighbour), root):
             likely = [f"{neighbour} {word}"]
-    is_verb = any(word in (name, *others) for name, others in _VERBS.items())  # `stop` is no misspelt `top`
+    is_verb = any(word in (name, *others) for name, others in _VERBS.items())  # `stop` is not a typo of `top`
     if not likely and not is_verb:
         likely = [before + name for name in own if _is_misspelt(word, name)]
     shown = [f"`{root.command_path} {name}`" for name in dict.fromkeys(likely)][:LIKELY_MAX]
@@ -91,7 +91,7 @@ def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
 
 
 def _visible(group: click.Command | None, ctx: click.Context) -> dict[str, click.Command]:
-    """The commands that the help page of a group lists. Empty for anything else."""
+    """Returns the commands that a group's help page lists, or none if it is not a group."""
     if not isinstance(group, click.Group):
         return {}
     found = {name: group.get_command(ctx, name) for name in group.list_commands(ctx)}
@@ -99,7 +99,9 @@ def _visible(group: click.Command | None, ctx: click.Context) -> dict[str, click
 
 
 def _is_misspelt(word: str, name: str) -> bool:
-    """Whether it is the start of the name, or one slip away: a letter more, less, wrong or swapped.
+    """Returns whether `word` is a prefix of `name` or one typo away from it.
+
+    A typo is an extra, missing, wrong or swapped letter.
 
     Words that are merely similar mean something else: `node restart` is not `node reset`.
     """
@@ -111,15 +113,15 @@ def _is_misspelt(word: str, name: str) -> bool:
 
 
 def with_separator(command: click.Command, ctx: click.Context, words: Sequence[str], rest: int) -> str:
-    """The command line in which words such as -5 are values, because they come after `--`.
+    """Rewrites a command line with `--`, so that words such as -5 are read as values.
 
-    Empty: no such command line would work.
+    Returns an empty string if no such command line would work.
 
     Args:
-        command: the command that refused an option.
-        ctx: its context.
-        words: the whole command line after `holdfast`.
-        rest: how many of the last words belong to the command.
+        command: The command that rejected an option.
+        ctx: That command's context.
+        words: The whole command line after `holdfast`.
+        rest: How many of the last words belong to the command.
     """
     arguments = [parameter for parameter in command.params if isinstance(parameter, click.Argument)]
     if not any(argument.type in (click.STRING, click.INT) for argument in arguments):
@@ -147,7 +149,7 @@ def with_separator(command: click.Command, ctx: click.Context, words: Sequence[s
 
 
 def _quoted(word: str) -> str:
-    """The word as a shell reads it. Bytes that a terminal does not show are written as codes."""
+    """Quotes a word for a shell, writing unprintable bytes as escape codes."""
     if word.isprintable():
         return shlex.quote(word)
     shown = (
@@ -158,6 +160,6 @@ def _quoted(word: str) -> str:
 
 
 class _Word(str):
-    """A word of the command line that is equal to others but not the same."""
+    """A string with its own identity, so that equal words of a command line can be told apart."""
 
     __slots__ = ()

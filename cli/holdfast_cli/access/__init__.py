@@ -1,4 +1,4 @@
-"""Verbs about who may do what, and who did it: auth, user, role, token, history."""
+"""Commands for access control and auditing: `auth`, `user`, `role`, `token` and `history`."""
 
 from __future__ import annotations
 

@@ -29,7 +29,6 @@ $ holdfast auth namespace secrets --refuse-after 1m
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "auth", "Turns access control on or off, and shows who you are.", _ENABLE)
     verb(group, "enable", _ENABLE)(enable)
     verb(group, "disable", "# Let every client do everything\n$ holdfast auth disable")(disable)

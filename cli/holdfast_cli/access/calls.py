@@ -1,4 +1,4 @@
-"""What the access control commands share: how they report a change, and how they show a permission."""
+"""Helpers that the access control commands use to make changes and display permissions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def changed(options: Options, work: Work[Message]) -> Fields:
-    """Changes something, and returns the JSON fields."""
+    """Sends an access control change and returns the response as flattened JSON fields."""
     found: Fields = {}
     for name, value in json_fields(ask(options, work, writes=True)).items():
         found |= value if isinstance(value, dict) else {name: value}
@@ -32,7 +32,10 @@ def changed(options: Options, work: Work[Message]) -> Fields:
 
 
 def change(options: Options, work: Work[Message], done: str) -> Fields:
-    """Changes something, reports it, and returns the JSON fields. A new token goes to stdout."""
+    """Sends an access control change, reports it, and returns the response's JSON fields.
+
+    If the change created a token, its secret is printed to stdout.
+    """
     found = changed(options, work)
     print_result(options, found, done if found["changed"] else "no change: this was already the case")
     if "secret" in found and not options.is_json:
@@ -59,7 +62,7 @@ def warn_of_nodes_behind(options: Options, found: Fields) -> None:
 
 
 def bytes_cell(fields: Fields, name: str) -> str | None:
-    """A field of bytes, as it is typed."""
+    """Formats a bytes field the way a user would type it, or returns None if it is absent."""
     if f"{name}_b64" in fields:
         return f"base64:{fields[f'{name}_b64']}"
     return None if fields.get(name) is None else bytes_text(fields[name].encode())

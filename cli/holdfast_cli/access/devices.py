@@ -1,4 +1,4 @@
-"""What the commands of tokens and certificates share about devices: naming them, and shutting one out."""
+"""Device options and device revocation, shared by the token and certificate commands."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def device_options(function: Function) -> Function:
-    """Adds `device` and `devices`."""
+    """Adds the --device and --devices options to a command."""
     file = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
     many = click.option(
         "--devices", type=file, help="Create one for each device in this list (CSV or JSON; - reads stdin)."
@@ -34,7 +34,10 @@ def device_options(function: Function) -> Function:
 
 
 def names_of(user: str, device: str | None, file: Path | None) -> list[str]:
-    """The devices that the options name, each once. All are checked before any gets a credential."""
+    """Returns the distinct device names given with --device or --devices.
+
+    All names are validated before any device gets a credential.
+    """
     if device is not None and file is not None:
         raise click.UsageError("give --device or --devices, not both")
     if not user and (device is not None or file is not None):
@@ -70,8 +73,11 @@ def revoke_device(options: Options, device: str) -> None:
 
 
 async def _doubt_about(options: Options, admin: Connection, device: str) -> str:
-    """Why the name may be wrong. Empty: it has a document or a named shadow."""
-    from holdfast._admin.clients import client_of  # it loads the SDK
+    """Returns a warning if the device's name may be mistyped.
+
+    The result is empty if the device has a document or a named shadow.
+    """
+    from holdfast._admin.clients import client_of  # imported late because it loads the SDK
 
     try:
         listed = await admin.list_namespaces(placement_pb2.ListNamespacesRequest())

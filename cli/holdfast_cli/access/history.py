@@ -22,7 +22,6 @@ $ holdfast history device/17/mode
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "history", EXAMPLES)(history)
 
 

@@ -33,7 +33,6 @@ $ holdfast role grant sensor device -n fleet
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "role", "Manages roles and their permissions (RBAC).", _GRANT)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List all roles with their permissions\n$ holdfast role list")(list_roles)
@@ -44,7 +43,7 @@ def register(root: click.Group) -> None:
 
 
 def _print(options: Options, name: str) -> None:
-    """Prints one role, or all without a name. The table has a row for each permission."""
+    """Prints the named role, or all roles if `name` is empty, with one row per permission."""
     roles = json_fields(ask(options, lambda admin: admin.list_roles(pb.ListRolesRequest(name=name))))["roles"]
     none = [{"permission": None, "namespace": None}]
     rows = [{"role": role["name"], **right} for role in roles for right in role["rights"] or none]
@@ -70,7 +69,7 @@ def _right_options(function: Function) -> Function:
 def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[pb.Right]:
     if prefix is not None and (
         not prefix or prefix.endswith("*")
-    ):  # empty: perhaps a variable that is not set
+    ):  # an empty prefix may come from an unset shell variable
         raise click.UsageError(
             "--prefix is a key prefix, not a pattern, so write it without *. For all keys, leave it out"
         )

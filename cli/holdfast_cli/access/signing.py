@@ -1,4 +1,7 @@
-"""Signs the tokens of devices. The cluster gets only the public key, so it can check them but make none."""
+"""Signs device tokens.
+
+The cluster receives only the public key, so it can verify these tokens but cannot create them.
+"""
 
 from __future__ import annotations
 
@@ -15,15 +18,22 @@ FILE_BYTES_MAX = 4096
 
 
 class Signer:
-    """One key."""
+    """Signs device tokens with one Ed25519 key."""
 
     def __init__(self, file: Path | None) -> None:
-        """file: has the key, or gets a new one. None: the key is not kept. Raises CommandError, OSError."""
+        """Loads the key from `file`, creating the file if it does not exist.
+
+        If `file` is None, the signer uses a new key that is not saved.
+
+        Raises:
+            CommandError: The file does not contain an unencrypted Ed25519 key.
+            OSError: The file cannot be read or written.
+        """
         self._key = Ed25519PrivateKey.generate() if file is None else _kept_key(file)
         self.public_key = self._key.public_key().public_bytes_raw()
 
     def token(self, device: str) -> str:
-        """Always the same for one key and name."""
+        """Returns the device's signed token, which is always the same for a given key and name."""
         return SignedToken(self.public_key, self._key.sign(signed_bytes(device)), device).text()
 
 

@@ -70,7 +70,6 @@ _COLUMNS: Columns[Fields] = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "token", "Manages API tokens.", _CREATE)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List the tokens of a user\n$ holdfast token list --user billing")(list_tokens)
@@ -80,7 +79,10 @@ def register(root: click.Group) -> None:
 
 
 def _id(text: str) -> str:
-    """The id, also of a whole token. Older nodes would record its secret in their audit log."""
+    """Returns the token id, given either an id or a whole token.
+
+    A whole token must not be sent, because older nodes would record its secret in their audit log.
+    """
     return text.strip().removeprefix("holdfast_").partition("_")[0] or " "
 
 

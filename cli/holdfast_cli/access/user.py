@@ -25,7 +25,6 @@ _COLUMNS = {"USER": "name", "ROLES": "roles"}
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "user", "Manages users and their roles.", _CREATE)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List all users\n$ holdfast user list")(list_users)

@@ -1,4 +1,4 @@
-"""Verbs for operators: cluster, nodes, shards, plans."""
+"""Commands that operators use to manage the cluster, its nodes, shards and plans."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`holdfast cluster status`. The other commands of `cluster` have their own modules."""
+"""Registers the `holdfast cluster` subcommands and implements `cluster status`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,6 @@ $ holdfast cluster status --endpoints 127.0.0.1:7402
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
     verb(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
     verb(group, "init", founding.EXAMPLES)(founding.init)
@@ -112,12 +111,15 @@ def status(options: Options) -> None:
 
 
 def _state_text(overview: Overview, node: Node) -> str:
-    """The state of a node as other nodes see it, unless it did not answer this command."""
+    """Returns the node's state as its peers see it, or "no answer" if it is up but silent."""
     return "no answer" if node_state(node) == "up" and node.id in overview.unanswered else state_text(node)
 
 
 def _leaders(node: Node, rows: list[Fields]) -> int | None:
-    """None: the node did not answer, and may lead a shard whose leader is not known."""
+    """Returns the number of shards that the node leads.
+
+    Returns None if the node did not respond and may lead a shard whose leader is unknown.
+    """
     if any(row["leader"] is None and node.id in row["unanswered"] for row in rows):
         return None
     return [row["leader"] for row in rows].count(node.id)
@@ -129,7 +131,7 @@ def _shards_text(rows: list[Fields]) -> str:
 
 
 def _content_text(rows: list[Fields]) -> str:
-    """The number of keys and their size, as far as they are known."""
+    """Formats the total number of keys and their size, as far as they are known."""
     known = [row for row in rows if row["keys"] is not None]
     if rows and not known:
         return "keys and size not known"
@@ -140,7 +142,10 @@ def _content_text(rows: list[Fields]) -> str:
 
 
 async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:
-    """The running plans. None: they are not known, and why. No reason: the server is too old for plans."""
+    """Returns the running plans, or None and a message that says why they are unknown.
+
+    The message is empty on success, and also if the server is too old to have plans.
+    """
     try:
         return list((await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans), ""
     except admin_failures.UnsupportedError:

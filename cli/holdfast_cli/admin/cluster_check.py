@@ -1,6 +1,6 @@
-"""`holdfast cluster check`: checks of nodes, shards and plans, and a comparison of all replicas.
+"""`holdfast cluster check`: checks nodes, shards and plans, and compares all replicas.
 
-The comparison is in admin/comparison.py, the other checks in holdfast/_shared/status.
+The comparison is in admin/comparison.py, and the other checks are in holdfast/_shared/status.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _COLUMNS: Columns[Fields] = {
 
 
 def comparison_problems(shard: Shard, comparison: Comparison) -> Iterable[str]:
-    """Replicas that differ or could not be compared."""
+    """Yields a message if the shard's replicas differ or could not be compared."""
     if comparison.state == "different":
         digests = ", ".join(f"node {node} {digest}" for node, digest in sorted(comparison.digests.items()))
         yield (
@@ -74,9 +74,9 @@ def _texts(problems: Iterable[Problem]) -> list[str]:
 
 
 async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
-    """Overdue plans, and imbalance that the planner should have removed.
+    """Returns messages about overdue plans and imbalance that the planner should have removed.
 
-    Not checked if the placement group does not answer, or is too old to have a planner.
+    The checks are skipped if the placement group does not respond or is too old to have a planner.
     """
     try:
         running = (await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
@@ -96,7 +96,7 @@ async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
 
 
 async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Fields], list[str]]:
-    """The cluster, the JSON fields of each group, and the problems of the cluster as a whole."""
+    """Runs all checks and returns the overview, a row per group, and cluster-wide problems."""
     overview, comparisons = await replicas.compare_all(admin, wait_s)
     rows = [
         {

@@ -1,4 +1,4 @@
-"""`holdfast cluster events`: what has happened, and when."""
+"""`holdfast cluster events`: lists the cluster's recent events."""
 
 from __future__ import annotations
 
@@ -57,7 +57,11 @@ def _lasted(event: Fields) -> str | None:
 
 
 async def _about_host(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
-    """A removed host is known only by its events. A node of 0.4.0 answers with all hosts' events."""
+    """Lists the events about the nodes of `request.host`.
+
+    A host that has been removed is known only from its events. The response is filtered here because a 0.4.0
+    node returns the events of all hosts.
+    """
     nodes, _ = await survey.nodes(admin)
     addresses = {node.id: node.address for node in nodes}
     answer = await admin.list_events(request)

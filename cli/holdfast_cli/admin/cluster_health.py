@@ -1,7 +1,7 @@
-"""`holdfast cluster health`: what is wrong, and what to do.
+"""`holdfast cluster health`: reports problems and what to do about them.
 
-The command checks nodes and leaders itself, as a node does for Cluster.GetStatus. So it sees both sides of a
-broken network, and nodes of earlier releases. It takes all other findings from a node.
+The command checks nodes and leaders itself, as a node does for Cluster.GetStatus. It therefore sees both
+sides of a network partition, as well as nodes of earlier releases. All other findings come from a node.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def health(ctx: click.Context, options: Options) -> None:
 
 
 def _summary(overview: Overview, warnings: list[Fields]) -> str:
-    """The line of a cluster without problems."""
+    """Returns the summary line for a cluster that has no problems."""
     nodes = count_text(sum(not node.expected for node in overview.nodes), "node")
     parts = [f"healthy: {nodes} up, {count_text(len(overview.shards), 'shard')} with a leader and a quorum"]
     if fragile := sum(len(shard.replicas) < REDUNDANT_REPLICAS for shard in overview.shards):
@@ -94,7 +94,10 @@ def _summary(overview: Overview, warnings: list[Fields]) -> str:
 
 
 async def node_findings(admin: Connection) -> list[Fields]:
-    """A node's findings. Failing to get them counts as a problem, because they may include one."""
+    """Fetches the health findings from a node.
+
+    A failure to fetch them is reported as a problem, because they might have included one.
+    """
     try:
         return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
     except admin_failures.UnsupportedError:
@@ -105,7 +108,7 @@ async def node_findings(admin: Connection) -> list[Fields]:
 
 
 def further_findings(findings: list[Fields], overview: Overview) -> Iterator[Fields]:
-    """The findings that the command does not make itself."""
+    """Yields the node's findings that the command's own checks do not cover."""
     for finding in findings:
         if finding["kind"] not in FOUND_KINDS:
             yield finding
@@ -135,7 +138,10 @@ def _fields(found: Problem | Finding, severity: str, advice: str, more: int) -> 
 
 
 def _print(findings: list[Fields], *, are_problems: bool) -> None:
-    """Stdout has only the problems, a line each. The advice is that for the first of a kind."""
+    """Prints the findings, with the advice of the first finding of each kind.
+
+    Problems go to stdout, one per line, and everything else goes to stderr.
+    """
     for _, same in itertools.groupby(findings, key=lambda finding: finding["kind"]):
         listed = list(same)
         for finding in listed:

@@ -1,4 +1,4 @@
-"""`holdfast cluster upgrade`: shows how far an upgrade is, and finalizes it."""
+"""`holdfast cluster upgrade`: shows the progress of an upgrade, and finalizes it."""
 
 from __future__ import annotations
 
@@ -69,8 +69,11 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
 
 
 def _brings(upgrade: Upgrade) -> list[str]:
-    """The node that has answered has no texts for the levels of newer nodes, and this program may not."""
-    from holdfast_node.feature_levels import FEATURES, LEVEL_MAX  # no help page loads the server
+    """Returns descriptions of the features that finalizing the upgrade would activate.
+
+    The responding node cannot describe the levels of newer nodes, and this program may not know them either.
+    """
+    from holdfast_node.feature_levels import FEATURES, LEVEL_MAX  # keeps the server out of --help
 
     levels = range(upgrade.active_level + 1, upgrade.next_level + 1)
     own = [text for level, texts in FEATURES.items() if level in levels for text in texts]

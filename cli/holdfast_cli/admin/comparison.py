@@ -1,6 +1,7 @@
-"""Compares the replicas of every group, in batches. holdfast/_shared/status/digests.py has the method.
+"""Compares the replicas of every group, in batches.
 
-A node of 0.1.0 takes its digests at any index. Then the comparison is retried until the indexes meet.
+The method is described in holdfast/_shared/status/digests.py. A 0.1.0 node computes its digests at an
+arbitrary index, so the comparison is retried until the indexes match.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ from holdfast_cli.output import count_text
 from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_INTERVAL_S = 0.2
-# While a node reads the states of a batch, it keeps them frozen: concurrent writes take more memory.
+# A node keeps the states of a batch frozen while it reads them, so concurrent writes use more memory.
 BATCH_KEYS = 1_000_000
 BATCH_GROUPS = 50
-# Even without time left, a group whose replicas all answer is compared this often.
+# A group whose replicas all respond gets this many attempts, even after the wait has expired.
 ATTEMPTS_MIN = 3
-# A comparison that takes longer than this prints what it does. On a terminal it always does.
+# A comparison prints its progress after this long, or from the start on a terminal.
 QUIET_S = 2.0
 
 
@@ -39,7 +40,7 @@ async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[
 
     The time that nodes need for their first digests does not count, because it depends on their data.
     """
-    seen: dict[int, list[NodeReplica]] = {}  # by group, those with a digest
+    seen: dict[int, list[NodeReplica]] = {}  # the replicas that reported a digest, by group
     until = time.monotonic() + wait_s
     with _Display() as display:
         for attempt in itertools.count(1):
@@ -73,7 +74,7 @@ def _add(seen: dict[int, list[NodeReplica]], replicas: Iterable[NodeReplica]) ->
 
 
 def _is_complete(shard: Shard, overview: Overview) -> bool:
-    """Whether all replicas of the group exist and answer."""
+    """Returns whether all replicas of the group exist and respond."""
     answering = {
         replica.node for replica in overview.replicas_of(shard) if not replica.status.stopped_because
     }
@@ -96,7 +97,7 @@ def _batches(shards: list[Shard], overview: Overview) -> Iterator[list[Shard]]:
 
 
 async def _digests(admin: Connection, overview: Overview, batch: list[Shard]) -> list[NodeReplica]:
-    """The replicas of these groups with digests, if possible all at the same index."""
+    """Fetches the replicas of these groups with their digests, at the same index if possible."""
     groups = [shard.group for shard in batch]
     hosts = {replica.node for shard in batch for replica in shard.replicas} - set(overview.unanswered)
     nodes = [node for node in overview.nodes if node.id in hosts]
@@ -110,12 +111,13 @@ async def _digests(admin: Connection, overview: Overview, batch: list[Shard]) ->
 
 
 async def _digests_of(node: Connection, number: int, at: dict[int, int]) -> list[NodeReplica]:
-    """The replicas of these groups on a node, with digests. Empty if the node stops answering.
+    """Fetches one node's replicas with their digests, or nothing if it stops responding.
 
-    at: for each group the log index of its digest. The node uses another one if it cannot use this one.
+    The call has no timeout, because its duration depends on the node's data. It is abandoned only if the node
+    does not respond to other calls either.
 
-    Takes as long as the node needs, which depends on its data. Only a node that answers nothing else either
-    is given up.
+    `at` maps each group to the log index at which to compute the digest. The node picks another index if it
+    cannot use that one.
     """
     request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_INCLUDED, groups=at, digest_at=at)
     answer = asyncio.create_task(node.list_replicas(request, timeout_s=math.inf))
@@ -138,7 +140,6 @@ class _Display:
         self._counts = (0, 1)
 
     def show(self, done: int, total: int) -> None:
-        """Shows the progress."""
         self._counts = (done, total)
         if not self._is_quiet:
             self._display.show(done, total, f"{done} of {count_text(total, 'group')} done")

@@ -1,6 +1,6 @@
-"""What the verbs that take a host share: finding its nodes, changing them in turn, and the result.
+"""Helpers for subcommands that take a host: they find its nodes and change them in turn.
 
-A number is the id of a node, HOST:PORT means the nodes at that address, and HOST all nodes of the host.
+A number is the id of a node, HOST:PORT means the nodes at that address, and HOST means all nodes of the host.
 The cluster changes one node at a time, so a command can fail halfway. Rerunning it finishes the work.
 """
 
@@ -32,7 +32,7 @@ node_argument = click.argument("node", type=NodeOrHost(), metavar="NODE|HOST")
 
 
 def named(name: str, nodes: Sequence[Node]) -> list[Node]:
-    """The nodes of a host, or at an address. Raises CommandError if there is none."""
+    """Returns the nodes of a host or at an address, or raises CommandError if there are none."""
     own = [node for node in nodes if is_named(name, node.address)]
     if not own:
         hosts = ", ".join(sorted(by_host(nodes)))
@@ -41,7 +41,7 @@ def named(name: str, nodes: Sequence[Node]) -> list[Node]:
 
 
 def by_host(nodes: Iterable[Node]) -> dict[str, list[int]]:
-    """The ids of these nodes, by host."""
+    """Groups the ids of the nodes by host."""
     found: dict[str, list[int]] = {}
     for node in nodes:
         found.setdefault(host_of(node.address), []).append(node.id)
@@ -49,23 +49,27 @@ def by_host(nodes: Iterable[Node]) -> dict[str, list[int]]:
 
 
 def ids_text(ids: Iterable[int]) -> str:
-    """Such as `node 3` or `nodes 3, 6`."""
+    """Formats node ids, such as `node 3` or `nodes 3, 6`."""
     texts = [str(number) for number in ids]
     return f"{'node' if len(texts) == 1 else 'nodes'} {', '.join(texts)}"
 
 
 def check_placed(nodes: Iterable[Node]) -> None:
-    """Raises HoldfastError if the list lacks the placement group's data, such as drains and former nodes.
+    """Checks that the list includes the placement group's data, such as drains and former nodes.
 
-    The list has that of all nodes, or of none if its leader does not answer. A single node may lack it:
-    `is_placed` is false for an initial node that has never started.
+    The list has this data for all nodes, or for none if the placement leader does not respond, in which case
+    HoldfastError is raised. The exception is an initial node that has never started, for which `is_placed` is
+    false.
     """
     if not any(map(is_placed, nodes)):
         raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
 
 
 async def all_nodes(admin: Connection) -> list[Node]:
-    """With the data of the placement group. Raises HoldfastError."""
+    """Returns all nodes with the placement group's data, waiting for an election if necessary.
+
+    Raises HoldfastError if the placement group does not respond in time.
+    """
     deadline = time.monotonic() + ELECTION_S
     while True:
         nodes, _ = await survey.nodes(admin)
@@ -79,10 +83,11 @@ async def change_each(
     nodes: Sequence[Node], change: Callable[[Node], Awaitable[Any]], done: str, *, dry_run: bool,
     has_begun: bool = False,
 ) -> list[Node]:  # fmt: skip
-    """Returns the changed nodes. done: what they then are, such as `cordoned`.
+    """Applies `change` to each node in turn and returns the changed nodes.
 
-    A failure at a later node is not a refusal, because something was changed: the exit code is 4.
-    has_begun: the command has changed something before, so that also holds for the first node.
+    A failure after the first node is not a refusal, because something has already changed, so the exit code
+    is 4. Set `has_begun` if the command changed something earlier, so that the same applies to the first
+    node. `done` describes the changed nodes in the error message, such as `cordoned`.
     """
     changed: list[Node] = []
     for node in nodes:
@@ -102,7 +107,10 @@ async def change_each(
 def print_changed(
     options: Options, name: str, nodes: Sequence[Node], what: str, *warnings: str, dry_run: bool
 ) -> None:
-    """what: continues a sentence about the host, such as `is cordoned`."""
+    """Prints the result of changing a host's nodes.
+
+    `what` completes a sentence about the host, such as `is cordoned`.
+    """
     nodes = sorted(nodes, key=lambda node: node.id)
     text = f"{name} ({ids_text(node.id for node in nodes)}) {what}"
     fields = {"host": name, "nodes": [node_fields(node) for node in nodes], "warnings": list(warnings)}

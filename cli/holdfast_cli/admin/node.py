@@ -1,4 +1,7 @@
-"""`holdfast node list` and `node show`. The commands that change nodes are in the modules node_*.py."""
+"""Implements `holdfast node list` and `node show`.
+
+The subcommands that change nodes are in the node_*.py modules.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,6 @@ _COLUMNS: Columns[Node] = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "node", "Lists and changes the nodes of the cluster.", EXAMPLES)
     verb(group, "list", _LIST)(list_nodes)
     verb(group, "show", _SHOW)(show)
@@ -125,7 +127,7 @@ def _show_host(options: Options, name: str) -> None:
 
 
 def _scheduling_text(node: Node) -> str:
-    """The node's scheduling state with its details."""
+    """Describes the node's scheduling state, weight, load and labels."""
     if not has_settings(node):
         return "its scheduling, weight and labels are not known"
     now_ms = time.time() * 1000
@@ -180,7 +182,10 @@ def show(options: Options, node: int | str) -> None:
 
 
 def _replicas_on(overview: Overview, node: int) -> dict[Shard, Fields]:
-    """The replicas on a node. If it does not answer, they come from the shard map, without their state."""
+    """Returns the JSON fields of each replica on a node, by shard.
+
+    If the node does not respond, the replicas come from the shard map and have no state.
+    """
     if node not in overview.unanswered:
         own = (entry for entry in overview.replicas if entry.node == node)
         return {shard_messages.shard_of(entry.status.shard): replica_fields(entry) for entry in own}

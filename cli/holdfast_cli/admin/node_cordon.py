@@ -1,4 +1,4 @@
-"""`holdfast node cordon|uncordon`: the commands before and after the restart of a node or a host."""
+"""`holdfast node cordon|uncordon`: the commands to run around the restart of a node or host."""
 
 from __future__ import annotations
 
@@ -55,15 +55,14 @@ $ holdfast node uncordon 3
 """
 
 CORDON_MS: Final = 10 * 60_000
-"""A cordon is for maintenance. To take a node out of service for longer, drain it."""
+"""The default duration of a cordon. To take a node out of service for longer, drain it."""
 SETTLE_S: Final = 5.0
-"""An election or a replica that lags for less time does not keep a host from being cordoned."""
+"""How long a refused cordon is retried, so that an election or brief lag does not fail it."""
 RETRY_PAUSE_S: Final = 0.3
-"""The longest pause between attempts, for each host of the cluster, because all of them may be waiting."""
+"""The longest pause between attempts, per host, because all hosts may be waiting at once."""
 
 
 def register(group: click.Group) -> None:
-    """Registers the commands."""
     verb(group, "cordon", _CORDON)(cordon)
     verb(group, "uncordon", _UNCORDON)(uncordon)
 
@@ -124,11 +123,13 @@ def _if_unknown(host: str) -> str:
 
 
 class _Attempts:
-    """Requests a cordon repeatedly, and tells what an interrupted attempt has left from others' cordons.
+    """Tracks the repeated attempts to cordon a host.
+
+    It distinguishes the cordons that an interrupted attempt left behind from cordons that someone else set.
 
     Attributes:
-        nodes: all nodes, as they were before this command may have changed any.
-        may_be_stored: whether an attempt with an unknown outcome may have cordoned some of them.
+        nodes: All nodes, as they were before this command could have changed any.
+        may_be_stored: Whether an attempt with an unknown outcome may have cordoned some of the nodes.
     """
 
     def __init__(self, admin: Connection, request: CordonHostRequest) -> None:
@@ -160,7 +161,11 @@ class _Attempts:
 async def _request_until_granted(
     admin: Connection, request: CordonHostRequest, wait: bool
 ) -> CordonHostResponse:
-    """Also retries after a node has failed, because the restart of another host can interrupt any attempt."""
+    """Requests a cordon until it is granted. Without `wait`, a refusal is final after SETTLE_S.
+
+    The request is also retried after a node failure, because the restart of another host can interrupt any
+    attempt.
+    """
     if not wait:
         await hosts.all_nodes(admin)  # fails quickly if the cluster cannot be reached
     attempts = _Attempts(admin, request)

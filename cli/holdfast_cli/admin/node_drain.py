@@ -37,10 +37,11 @@ $ holdfast node uncordon 3
 
 
 class DrainState(NamedTuple):
-    """How many replicas some nodes still have, and whether all are still draining.
+    """The progress of draining a set of nodes.
 
     Attributes:
-        plans: the open plans that use them. They keep their old replicas after the map has changed.
+        plans: The running plans that use the nodes. A node keeps its old replicas even after such a plan has
+            changed the map.
     """
 
     replicas: int
@@ -51,10 +52,13 @@ class DrainState(NamedTuple):
 
 
 async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
-    """Counts replicas in the map and in the placement group's own count, and takes the larger number.
+    """Reads how far the drain of the given nodes has progressed.
 
-    Either of the two may be out of date. The placement group's replica is in neither, so it is added.
-    Raises HoldfastError when the placement group does not answer: only it knows whether a node is draining.
+    The number of replicas is the larger of the map's count and the placement group's count, because either
+    may be out of date. Replicas of the placement group are in neither, so they are added.
+
+    Raises HoldfastError if the placement group does not respond, because only it knows whether a node is
+    draining.
     """
     groups = await admin.get_map(pb.GetMapRequest())
     known, warnings = await survey.nodes(admin)
@@ -63,7 +67,7 @@ async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
     mapped = sum(replica.node in own for shard in groups.map.shards for replica in shard.replicas)
     counted = sum(entry.replicas for entry in found if is_placed(entry))
     of_placement = sum(replica.node in own for replica in groups.placement.replicas)
-    plans = await _plans_using(admin, own)  # last, so that it has the plans that have changed the map
+    plans = await _plans_using(admin, own)  # read last, to include the plans that changed the map
     is_draining = bool(found) and all(entry.draining for entry in found)
     return DrainState(max(mapped, counted) + of_placement, plans, is_draining, found, warnings)
 
@@ -78,9 +82,10 @@ async def _plans_using(admin: Connection, own: Collection[int]) -> tuple[int, ..
 
 
 def wait_until_drained(options: Options, node: int | str, draining: Collection[Node]) -> DrainState:
-    """Returns when the nodes can be removed. Raises CommandError when another command ended the drain.
+    """Waits until the draining nodes can be removed.
 
-    node: as the operator has named them. draining: as they were when the drain began.
+    `node` is the id or host that the operator gave, and `draining` holds the nodes as they were when the
+    drain began. Raises CommandError if another command cancelled the drain.
     """
     own, most = {each.id for each in draining}, sum(each.replicas for each in draining)
     name = f"node {node}" if isinstance(node, int) else node
@@ -147,7 +152,7 @@ def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> No
         what = f"is draining; `holdfast node drain {name} --wait` waits until it has no replicas"
         hosts.print_changed(options, name, changed, what, *warnings, dry_run=dry_run)
         return
-    warn(options, *warnings)  # now, while the drain can be cancelled
+    warn(options, *warnings)  # warn while the drain can still be cancelled
     state = wait_until_drained(options, name, changed)
     for_json = warnings if options.is_json else []
     hosts.print_changed(options, name, state.nodes or changed, "has no replicas", *for_json, dry_run=False)
@@ -155,7 +160,11 @@ def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> No
 
 
 async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tuple[list[Node], list[str]]:
-    """Cordons the nodes first: the planner would move the first one's replicas to those not yet draining."""
+    """Starts draining all nodes of a host, and returns the changed nodes and any warnings.
+
+    The nodes are cordoned first, because the planner would otherwise move the first node's replicas to the
+    nodes that are not draining yet.
+    """
     nodes = await hosts.all_nodes(admin)
     own = hosts.named(name, nodes)
     takers = [node for node in own if scheduling_state(node) == "serving"]

@@ -1,4 +1,4 @@
-"""`holdfast node replace`: follows a host that has lost its disk, and removes its former nodes."""
+"""`holdfast node replace`: waits for a host with a new disk, and removes its former nodes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,10 @@ async def _address_of(admin: Connection, number: int) -> str:
 
 
 async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
-    """Removes the former nodes that hold nothing. The cluster refuses the others."""
+    """Tries to remove the host's former nodes, and returns the replacement's progress.
+
+    The cluster refuses to remove a node that still has replicas.
+    """
     nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
     hosts.check_placed(nodes)
     own = hosts.named(host, nodes)
@@ -84,10 +87,11 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
 
 
 async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
-    """The first group that lacks a replica on the host, and so has two on another one. Raises CommandError.
+    """Describes the first group that has no replica on this host and two on another.
 
-    If the new node is not up in time, the planner puts a replica there where that gives no host of three or
-    more the majority, and moves it later.
+    If the new node is not up in time, the planner puts the replica on another host and moves it later. With
+    three or more hosts, it does so only if no host gets a majority. Raises CommandError if there is such a
+    group and balancing is paused.
     """
     mapped = await admin.get_map(pb.GetMapRequest())
     here = {node.id for node in own if not node.replaced}
@@ -106,7 +110,10 @@ async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) 
 
 
 def _advice(host: str, own: list[pb.Node]) -> str:
-    """For nodes that are down and have no successor. They may be starting, so the wait continues."""
+    """Returns advice if some nodes are down and have no successor, or else an empty string.
+
+    The successors may still be starting, so the wait continues.
+    """
     members = [node for node in own if not node.replaced]
     down = [node for node in members if node.state != pb.Node.STATE_UP]
     if not down or {node.address for node in down} <= {node.address for node in own if node.replaced}:

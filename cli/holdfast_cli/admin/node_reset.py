@@ -1,4 +1,4 @@
-"""`holdfast node reset`: sets a damaged data directory aside. Works on files and connects to no cluster."""
+"""`holdfast node reset`: sets a damaged data directory aside, without contacting a cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from holdfast_cli.commands import CommandError, Options, dry_run_option, note, o
 from holdfast_cli.output import print_json, print_table
 from holdfast_cli.server import requirements
 
-# Defined in holdfast_node.node.data_directory, which is not installed without the server.
+# These names are copied from holdfast_node.node.data_directory, which is only installed with the server.
 LOCK_FILE = "LOCK"
 IDENTITY_FILE = "node.json"
 MEMBERS_FILE = "members.json"
@@ -144,7 +144,7 @@ def _rename(folder: Path, aside: Path) -> None:
 
 
 def _move_files(folder: Path, aside: Path) -> None:
-    """The lock goes last, so that no node starts in between."""
+    """Moves the node's files into `aside`, the lock file last so that no node starts meanwhile."""
     files = [file for file in folder.iterdir() if not file.name.startswith(("process-", "reset-", "lost+"))]
     aside.mkdir(mode=0o700)
     for file in sorted(files, key=lambda file: (file.name == LOCK_FILE, file.name == IDENTITY_FILE)):

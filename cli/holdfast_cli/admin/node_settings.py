@@ -59,14 +59,13 @@ LABELS = click.option(
 
 
 def register(group: click.Group) -> None:
-    """Registers the commands."""
     verb(group, "add", _ADD)(add)
     verb(group, "set", _SET)(set_node)
     verb(group, "remove", _REMOVE)(remove)
 
 
 def change_node(options: Options, request: pb.SetNodeRequest, text: str) -> None:
-    """Changes a node. text: the message if the server explains nothing."""
+    """Changes a node and prints the result, using `text` if the server gives no explanation."""
     done = ask(
         options, lambda admin: admin.set_node(request), writes=not request.dry_run, next_step=NEXT_STEP
     )
@@ -166,13 +165,13 @@ def remove(options: Options, node: int | str, dry_run: bool) -> None:
 
 
 async def _remove_host(admin: Connection, name: str, *, dry_run: bool) -> list[Node]:
-    """Removes none unless each could go."""
+    """Removes all nodes of a host, after checking that every one of them can be removed."""
     own = hosts.named(name, await hosts.all_nodes(admin))
     for node in own:
         await admin.remove_node(pb.RemoveNodeRequest(node=node.id, dry_run=True))
     if dry_run:
         return own
-    # A removed node closes its ports, so those that this command may be talking to go last.
+    # A removed node closes its ports, so the nodes that this command may be connected to are removed last.
     own.sort(key=lambda node: any(is_named(endpoint, node.address) for endpoint in admin.endpoints))
     return await hosts.change_each(
         own, lambda node: admin.remove_node(pb.RemoveNodeRequest(node=node.id)), "removed", dry_run=False

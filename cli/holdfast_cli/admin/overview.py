@@ -1,4 +1,7 @@
-"""The JSON fields and texts of nodes, shards and replicas. What only a silent node knows is None."""
+"""Formats nodes, shards and replicas as JSON fields and as text.
+
+A value is None if only a node that did not respond would know it.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +35,14 @@ _NOT_IN_BRIEF = ("last_index", "durable_index", "snapshot_index")
 
 
 def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
-    """Asks all nodes, and prints their warnings."""
+    """Fetches an overview of the cluster from all nodes, and prints their warnings."""
     overview = ask(options, lambda admin: survey.overview(admin, with_disks=with_disks))
     warn(options, *overview.warnings)
     return overview
 
 
 def find_group(overview: Overview, number: int) -> Shard:
-    """The shard or the placement group with this id. Raises CommandError."""
+    """Returns the shard or placement group with this id, or raises CommandError."""
     found = overview.group(number)
     if found is None:
         ids = ", ".join(str(entry.group) for entry in overview.shards)
@@ -48,14 +51,14 @@ def find_group(overview: Overview, number: int) -> Shard:
 
 
 def note_unanswered(options: Options, overview: Overview) -> None:
-    """Prints a line for each node that did not answer, after a table with what the others know."""
+    """Prints a line for each node that did not respond."""
     addresses = {node.id: node.address for node in overview.nodes}
     for node, why in overview.unanswered.items():
         remark(options, f"node {node} ({addresses[node]}) {why}")
 
 
 def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
-    """The shard with the leader that its replicas report. The map may name an older one."""
+    """Returns the shard with the leader that its replicas report, as the map may be stale."""
     if best is None:
         return shard
     heard = best.status.shard.leader if best.status.has_quorum else 0
@@ -63,11 +66,11 @@ def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
 
 
 def shard_row_fields(overview: Overview, shard: Shard) -> Fields:
-    """The JSON fields of a shard in `shard list`. Null: no replica that answers knows it."""
+    """Returns a shard's JSON fields for `shard list`, with None for what no replica reported."""
     best, current = overview.best.get(shard.group), overview.current(shard)
     unanswered = overview.unanswered_of(shard)
     if best is None and unanswered:
-        shard = shard._replace(leader=0)  # the map may name one that is gone
+        shard = shard._replace(leader=0)  # the map may name a leader that is gone
     return {
         **shard_fields(with_leader(shard, best)),
         "keys": current.keys if current else None,
@@ -77,7 +80,7 @@ def shard_row_fields(overview: Overview, shard: Shard) -> Fields:
 
 
 def placement_fields(overview: Overview) -> Fields | None:
-    """The JSON fields of the placement group. None: the server is too old to report it."""
+    """Returns the placement group's JSON fields, or None if the server is too old to report it."""
     if overview.placement is None:
         return None
     own = overview.replicas_of(overview.placement)
@@ -86,7 +89,7 @@ def placement_fields(overview: Overview) -> Fields | None:
 
 
 def placement_text(group: Shard, replicas: list[NodeReplica]) -> str:
-    """One sentence about the placement group: its nodes and its leader."""
+    """Describes the placement group's nodes and leader in one line."""
     nodes = ",".join(str(replica.node) for replica in group.replicas)
     leader = with_leader(group, best_replica(group, replicas)).leader
     return f"placement group {group.group} on nodes {nodes}, " + (
@@ -95,18 +98,17 @@ def placement_text(group: Shard, replicas: list[NodeReplica]) -> str:
 
 
 def unknown_replica_fields(node: int) -> Fields:
-    """The JSON fields of a replica whose node did not answer."""
+    """Returns placeholder JSON fields for a replica whose node did not respond."""
     return {"node": node, **dict.fromkeys(REPLICA_FIELDS.replace("?", "").split())}
 
 
 def replica_fields(replica: NodeReplica) -> Fields:
-    """The JSON fields of a replica."""
     fields = {"node": replica.node, **json_fields(replica.status, REPLICA_FIELDS)}
     return fields | dict.fromkeys(_NOT_IN_BRIEF if replica.is_brief else ())
 
 
 def node_fields(node: Node) -> Fields:
-    """The JSON fields of a node. Null: the node that answered does not know it."""
+    """Returns a node's JSON fields, with None for what the responding node does not know."""
     known = has_settings(node)
     reports = is_placed(node) and has_report(node)
     return {
@@ -132,33 +134,33 @@ def node_fields(node: Node) -> Fields:
 
 
 def state_text(node: Node) -> str:
-    """Up or down, with any fault of its disk."""
+    """Returns "up" or "down", followed by the state of the disk if it has a problem."""
     return node_state(node) + (f",disk-{node.disk}" if node.disk not in ("", "ok") else "")
 
 
 def uptime_text(node: Node) -> str | None:
-    """None: unknown."""
+    """Formats the node's uptime, or returns None if it is unknown."""
     return age_text(node.runs.uptime_ms / 1000) if node.HasField("runs") else None
 
 
 def restarts_text(node: Node) -> str | None:
-    """With the crashes among them. None: unknown."""
+    """Formats the node's restart and crash counts, or returns None if they are unknown."""
     crashes = f" ({node.runs.crashes} crashed)" if node.runs.crashes else ""
     return f"{node.runs.restarts}{crashes}" if node.HasField("runs") else None
 
 
 def keys_text(shard: Shard) -> str | None:
-    """The range of a shard. The placement group has none."""
+    """Formats a shard's key range, or returns None for the placement group."""
     return range_text(shard) if shard.namespace else None
 
 
 def offset_text(offset_ms: int | None) -> str | None:
-    """Formats a clock's offset. None: unknown."""
+    """Formats a clock offset, or returns None if it is unknown."""
     return None if offset_ms is None else f"{offset_ms:+d} ms"
 
 
 def memory_text(node: Node) -> str | None:
-    """How much of its memory the node uses. None: unknown."""
+    """Formats the node's memory use as a percentage of its limit, or returns None if unknown."""
     if not node.memory_limit_bytes:
         return None
     return f"{100 * node.memory_used_bytes // node.memory_limit_bytes}%" + ",full" * node.memory_full

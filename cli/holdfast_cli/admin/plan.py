@@ -1,4 +1,7 @@
-"""`holdfast plan list|show|cancel|history`: plans, by their numbers. The other verbs are in planner.py."""
+"""`holdfast plan list|show|cancel|history`: inspects and cancels plans.
+
+The other subcommands of `plan` are in planner.py.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +79,7 @@ NEXT_STEP = "`holdfast plan list` shows the running plans, `holdfast plan histor
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands, and `op`: their name up to 0.3.0, which scripts still use."""
+    """Registers `plan`, and also `op`, which was its name up to 0.3.0 and which scripts still use."""
     plan = noun(root, "plan", "Tracks splits, merges and moves; controls the planner.", EXAMPLES)
     op = noun(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
     op.hidden = True
@@ -124,7 +127,7 @@ def list_plans(options: Options) -> None:
 @cluster_options
 def history(options: Options, limit: int) -> None:
     """Lists the plans that have ended, newest first."""
-    request = pb.ListPlansRequest(ended=True, limit=PLANS_MAX)  # the answer starts with the running plans
+    request = pb.ListPlansRequest(ended=True, limit=PLANS_MAX)  # the running plans are listed first
     answer = ask(options, lambda admin: admin.list_plans(request)).plans
     print_rows(options, [plan for plan in answer if has_ended(plan)][:limit], _COLUMNS, plan_fields)
 

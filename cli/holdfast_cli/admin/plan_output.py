@@ -1,4 +1,4 @@
-"""How plans are followed and printed, by every command that starts, shows or cancels one."""
+"""Follows and prints plans for the commands that start, show or cancel them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PHASE_NUMBERS = {"prepare": 0, "seal": 1, "retire": 2, "done": 3, "cancelling":
 
 
 def plan_fields(plan: Plan) -> Fields:
-    """The JSON fields of a plan. The id is null in a dry run."""
+    """Returns the JSON fields of a plan. The id is None in a dry run."""
     return {
         **json_fields(plan, "id? kind phase"),
         "sources": [shard_fields(shard_messages.shard_of(shard)) for shard in plan.sources],
@@ -58,7 +58,10 @@ def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
 
 
 def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> None:
-    """Waits for the end of a plan if `wait`, and prints it. wanted: see `require_phase`."""
+    """Prints a plan, first waiting for it to end if `wait` is set.
+
+    Raises CommandError if the plan ended in a phase other than `wanted`.
+    """
     if wait and not has_ended(plan):
         plan = follow_plan(options, plan.id)
     print_plan(options, plan)
@@ -90,7 +93,7 @@ def follow_plan(options: Options, number: int) -> Plan:
 
 
 def require_phase(plan: Plan, wanted: str) -> None:
-    """Raises CommandError when the plan has ended in another phase than `wanted` (done | cancelled)."""
+    """Raises CommandError if the plan ended in a phase other than `wanted` ("done" or "cancelled")."""
     phase = word(plan, "phase")
     if not has_ended(plan) or phase == wanted:
         return

@@ -1,4 +1,4 @@
-"""`holdfast plan pause|resume|limits|explain`: the planner, which changes and repairs shards by itself."""
+"""`holdfast plan pause|resume|limits|explain`: controls automatic shard changes and repairs."""
 
 from __future__ import annotations
 
@@ -67,7 +67,6 @@ _SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
 
 
 def register(group: click.Group) -> None:
-    """Registers the commands."""
     verb(group, "pause", _PAUSE)(pause)
     verb(group, "resume", _RESUME)(resume)
     verb(group, "limits", _LIMITS)(limits)
@@ -75,13 +74,13 @@ def register(group: click.Group) -> None:
 
 
 def policies_arguments(function: Any) -> Any:
-    """POLICY... or --all."""
+    """Adds the POLICY... argument and the --all option to a command."""
     function = click.option("--all", "every", is_flag=True, help="Apply to all policies.")(function)
     return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
 
 
 def _chosen(policies: tuple[str, ...], every: bool) -> list[Planning.Policy.ValueType]:
-    """The policies as values of the enum."""
+    """Converts the selected policy names to enum values."""
     if every == bool(policies):
         raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
     names = ("POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES))
@@ -169,7 +168,7 @@ def limits(
         raise click.UsageError(
             "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
         )
-    with sendable():  # 0: it stays
+    with sendable():  # 0 leaves a limit unchanged
         wanted = pb.Planning(
             split_bytes=split_bytes or 0, merge_bytes=merge_bytes or 0, plans_max=plans_max or 0,
             copy_bytes_per_s=copy_bytes_per_s or 0, replace_after_ms=replace_after_ms or 0,
@@ -182,7 +181,7 @@ def limits(
 
 
 def proposal_fields(proposal: Proposal) -> Fields:
-    """The JSON fields of a proposal: either a plan or a leadership transfer."""
+    """Returns the JSON fields of a proposal, which is either a plan or a leadership transfer."""
     transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
     return {
         "policy": word(proposal, "policy"),

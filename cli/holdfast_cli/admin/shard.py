@@ -1,4 +1,7 @@
-"""`holdfast shard list|show|locate`. The commands that change shards are in shard_reshape.py."""
+"""`holdfast shard list|show|locate`: inspects shards.
+
+The subcommands that change shards are in shard_reshape.py.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +81,6 @@ _REPLICA_COLUMNS = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "shard", "Lists, splits, merges and moves shards.", EXAMPLES)
     verb(group, "list", _LIST)(list_shards)
     verb(group, "show", _SHOW)(show)

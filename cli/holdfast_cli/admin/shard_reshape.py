@@ -60,7 +60,6 @@ $ holdfast shard transfer-leader 2 --to 3
 
 
 def register(group: click.Group) -> None:
-    """Registers the commands."""
     verb(group, "split", _SPLIT)(split)
     verb(group, "merge", _MERGE)(merge)
     verb(group, "move", _MOVE)(move)
@@ -71,7 +70,10 @@ def _start(
     options: Options, start: Work[pb.SplitShardResponse | pb.MergeShardsResponse | pb.MoveShardResponse],
     next_step: str, *, wait: bool, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Starts a plan, waits for its end if `wait`, and prints it. next_step: after a refusal."""
+    """Starts a plan and prints it, first waiting for it to end if `wait` is set.
+
+    `next_step` is the advice to print if the cluster refuses the plan.
+    """
     if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
     plan = ask(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown).plan
     if dry_run:
@@ -199,7 +201,7 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
 
 
 def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
-    """What a transfer would do, by the current state of the replicas."""
+    """Prints what a leadership transfer would do, given the current state of the replicas."""
     overview = read_overview(options)
     found = find_group(overview, shard)
     own = overview.replicas_of(found)

@@ -1,4 +1,4 @@
-"""`holdfast shard top`: the shards with the most writes, data or keys; or the busiest keys.
+"""`holdfast shard top`: lists the busiest or largest shards, or the hottest keys.
 
 A shard's revision grows by one with every key that changes. Two readings of it and the time between them give
 the write rate. Replicas do not count reads, so the command cannot show them.
@@ -65,7 +65,7 @@ _KEY_COLUMNS: Columns[HotKey] = {
 
 
 def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:
-    """For each group, the highest revision that any of its current replicas has applied."""
+    """Returns each group's highest revision among its current replicas."""
     highest: dict[int, int] = {}
     for entry in (entry for entry in replicas if entry.is_current):
         highest[entry.group] = max(entry.status.revision, highest.get(entry.group, 0))
@@ -73,7 +73,10 @@ def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:
 
 
 async def _measure(admin: Connection, over_s: float) -> tuple[Overview, dict[int, float]]:
-    """The overview after `over_s`, and writes per second for each group that existed the whole time."""
+    """Measures write rates for `over_s` seconds.
+
+    Returns the final overview, and the writes per second of each group that existed the whole time.
+    """
     before = revisions((await survey.overview(admin)).replicas)
     began = time.monotonic()
     await asyncio.sleep(over_s)
@@ -88,7 +91,7 @@ async def _measure(admin: Connection, over_s: float) -> tuple[Overview, dict[int
 
 
 async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
-    """The sums over all nodes, the busiest first."""
+    """Returns the hot keys with their rates summed over all nodes, busiest first."""
 
     async def keys_of(node: Node) -> Iterable[HotKey]:
         request, timeout_s = pb.ListHotKeysRequest(), survey.timeout_for(admin, node)

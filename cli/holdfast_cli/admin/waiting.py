@@ -16,12 +16,12 @@ from holdfast_cli import progress_display
 from holdfast_cli.calls import Answer
 from holdfast_cli.lazy import polling
 
-# Without progress for this long, the user gets a hint where to look.
+# After this long without progress, the user gets a hint about where to look.
 STUCK_S = 30.0
 
 
 def wait_option(default: bool = True) -> Callable[[Any], Any]:
-    """--wait/--no-wait."""
+    """Returns a decorator that adds the --wait/--no-wait option."""
     return click.option(
         "--wait/--no-wait", "wait", default=default,
         help=f"Wait for completion and show progress. Default: {'wait' if default else 'no-wait'}.",
@@ -29,9 +29,10 @@ def wait_option(default: bool = True) -> Callable[[Any], Any]:
 
 
 class Step(NamedTuple):
-    """Progress at one moment: `done` of `total` units, described by `text`.
+    """A progress update: `done` of `total` units, described by `text`.
 
-    advice: for a wait that the planner cannot end. It is printed once.
+    Attributes:
+        advice: What the user can do about a wait that the planner cannot end. It is printed once.
     """
 
     done: int
@@ -44,7 +45,10 @@ class Step(NamedTuple):
 async def wait_until_done(
     read: Callable[[], Awaitable[Answer]], step_of: Callable[[Answer], Step], title: str
 ) -> Answer:
-    """Polls `read` until its step has ended. Raises as `polling.poll`."""
+    """Polls `read` and shows the progress until `step_of` reports that the work has ended.
+
+    Raises the same errors as `polling.poll`.
+    """
     last, changed_at, has_hinted = "", time.monotonic(), False
     advised: set[str] = set()
 

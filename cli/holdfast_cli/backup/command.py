@@ -1,4 +1,4 @@
-"""`holdfast backup create|verify|list|restore`."""
+"""The `holdfast backup` subcommands: `create`, `verify`, `list` and `restore`."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ $ holdfast backup restore /var/backups/holdfast -n devices --as devices-old
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "backup", "Creates, verifies and restores backups.", _CREATE)
     verb(group, "create", _CREATE)(create_backup)
     verb(group, "list", "# List all backups\n$ holdfast backup list s3://bucket/holdfast")(list_backups)

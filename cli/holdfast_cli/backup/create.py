@@ -33,7 +33,11 @@ async def create(
     admin: Connection, place: Folder, only: Sequence[str], load_percent: int, show: Show, *,
     salvage: bool = False,
 ) -> Folder:  # fmt: skip
-    """Returns the folder of the new backup. only: these namespaces; empty: all. salvage: see `Sources`."""
+    """Creates a backup in `place` and returns its folder.
+
+    `only` lists the namespaces to save, or is empty for all of them. With `salvage`, shards that have no
+    quorum are saved too.
+    """
     sources = Sources(admin, salvage=salvage)
     first = await patiently(admin, lambda _: sources.catalog(), is_first=True)
     await admin.check_endpoints()
@@ -54,7 +58,7 @@ async def create(
 
 
 def _delete_stopped(place: Folder, cluster_id: str) -> None:
-    """Frees the room of this cluster's backups that were killed, which the new one may need."""
+    """Deletes this cluster's killed backups, because the new one may need their space."""
     try:
         folders = [folder for folder in place.backups() if folder.named_cluster == cluster_id]
     except CommandError:  # the place is new, or creating the backup will report what is wrong with it
@@ -83,7 +87,7 @@ async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
 
 
 def _unstored(catalog: pb.Catalog) -> list[str]:
-    """Warns of writes that may be neither in the backup nor in a database."""
+    """Returns warnings about writes that may be neither in the backup nor in a database."""
     return [
         f"consumer {each.name} of namespace {space.name} had not stored"
         f" {'an unknown number of changes' if space.uncounted_shards else count_text(count, 'change')}."
@@ -96,7 +100,7 @@ def _unstored(catalog: pb.Catalog) -> list[str]:
 
 
 def _not_primary(catalog: pb.Catalog) -> list[str]:
-    """Warns of namespaces whose writes another cluster takes."""
+    """Returns warnings about mirrored namespaces whose primary is another cluster."""
     return [
         f"namespace {space.name} has only the changes that had reached it from its primary,"
         f" {space.mirror.peer}: see `holdfast mirror status`"
@@ -106,7 +110,7 @@ def _not_primary(catalog: pb.Catalog) -> list[str]:
 
 
 def verify(folder: Folder, manifest: Manifest) -> None:
-    """Reads all files. Raises DamagedBackupError."""
+    """Reads every image of the backup, and raises DamagedBackupError if one is damaged."""
     for image in manifest.images:
         for _ in folder.read(image):
             pass
@@ -117,7 +121,7 @@ class _Imaging:
         self, admin: Connection, sources: Sources, folder: Folder, first: pb.GetCatalogResponse,
         only: Sequence[str], load_percent: int, show: Show,
     ) -> None:  # fmt: skip
-        self.flaws: dict[Image, str] = {}  # of salvaged images
+        self.flaws: dict[Image, str] = {}  # a warning for each salvaged image
         self._admin = admin
         self._sources = sources
         self._folder = folder
@@ -126,7 +130,7 @@ class _Imaging:
         self._show = show
         self._images: list[Image] = []
         self._missing: list[Shard] = []
-        self._unread: Shard | None = None  # in the latest step
+        self._unread: Shard | None = None  # the shard that the latest step tried to read
         self._known = first
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
@@ -146,7 +150,7 @@ class _Imaging:
         return catalog, tuple(image for image in self._images if image in used)
 
     async def _step(self, attempt: int) -> bool:
-        """Takes one image. False: by a fresh catalog, none is missing."""
+        """Saves the image of one shard. Returns False if a fresh catalog shows none missing."""
         self._unread = None
         if attempt or not self._missing:
             self._adopt(await self._sources.catalog())
@@ -163,7 +167,7 @@ class _Imaging:
         return True
 
     def _adopt(self, known: pb.GetCatalogResponse) -> None:
-        staged = known.restore.staged  # they have no keys of their own yet, and are left out
+        staged = known.restore.staged  # these namespaces have no keys of their own yet and are skipped
         if known.restore.whole_cluster or set(self._only).intersection(staged):
             message = (
                 "these keys are waiting for a restore, or their restore is unfinished: see"
@@ -189,7 +193,7 @@ class _Imaging:
         self._known = known
 
     def _no_image(self, shard: Shard) -> Image:
-        """An empty one, so that the other shards of the namespace can be restored."""
+        """Writes an empty image of a lost shard, so that the namespace can still be restored."""
         with self._folder.writer(shard.group) as writer:
             pass
         image = _described(shard, pb.ReadShardResponse(), writer)

@@ -1,4 +1,4 @@
-"""The key of encrypted backups, and their streams.
+"""Encrypts and decrypts backups.
 
 The format is Cobblestone-256 (c2sp.org/chunked-encryption): AES-GCM in chunks, which detects changed and
 missing ones. Each stream has a context, so that it decrypts only in the role for which it was written.
@@ -25,11 +25,11 @@ _READ_BYTES: Final = 64 << 10
 
 
 class NotAuthenticError(Exception):
-    """A stream is cut or changed, or was written with another key or context."""
+    """A stream was truncated or modified, or was written with another key or context."""
 
 
 class Key:
-    """A secret of 32 bytes. id: distinguishes keys, and may be shown."""
+    """A 32-byte encryption key. Its `id` identifies it and is safe to display."""
 
     def __init__(self, secret: bytes) -> None:
         try:
@@ -45,7 +45,10 @@ class Key:
 
     @classmethod
     def from_file(cls, path: str) -> Key:
-        """Raises CommandError, which never repeats the path: the key itself may have been given for it."""
+        """Reads a key from a file of 64 hexadecimal digits, or raises CommandError.
+
+        The error never includes the path, because the user may have passed the key itself by mistake.
+        """
         advice = "--key-file takes a file with 64 hexadecimal digits, as `openssl rand -hex 32` prints them"
         try:
             with Path(path).open("rb") as file:
@@ -66,7 +69,7 @@ class Key:
 
 
 class Decrypted:
-    """The plaintext of a stream, as a file."""
+    """A file-like reader of an encrypted stream's plaintext."""
 
     def __init__(self, read: Callable[[int], bytes], decryptor: Cobblestone256Decryptor) -> None:
         self._read = read
@@ -75,7 +78,10 @@ class Decrypted:
         self._has_ended = False
 
     def read(self, size: int) -> bytes:
-        """Returns less than `size` only at the true end. Raises NotAuthenticError."""
+        """Reads `size` bytes of plaintext, or fewer at the authenticated end of the stream.
+
+        Raises NotAuthenticError if the stream fails authentication.
+        """
         while len(self._plain) < size and not self._has_ended:
             data = self._read(_READ_BYTES)
             try:

@@ -1,4 +1,4 @@
-"""The backups in a place: their order, which one is the newest, and which ones retention deletes.
+"""Orders the backups in a place, picks the newest one, and applies retention.
 
 Invariants:
 - The clock of the machine that made a backup never decides alone which of two is later.
@@ -20,7 +20,7 @@ ABANDONED_MS: Final = 86_400_000
 REPLICAS_DIFFER_MS: Final = 1000
 """How far the clocks of a shard's replicas may be apart."""
 NEARLY_EMPTY: Final = 10
-"""A backup is nearly empty beside one that has over this many times its keys."""
+"""A backup counts as nearly empty if another has more than this many times its keys."""
 
 
 class Backup(NamedTuple):
@@ -31,7 +31,7 @@ class Backup(NamedTuple):
 
 
 class Unusable(NamedTuple):
-    """Any other folder of a backup. state: unfinished, damaged or unreadable."""
+    """A backup folder without a usable manifest. `state` is unfinished, damaged or unreadable."""
 
     folder: Folder
     state: str
@@ -39,7 +39,13 @@ class Unusable(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """doubt: why it may be the wrong one, with the candidates. warnings: what was passed over."""
+    """The backup that `newest` selected.
+
+    Attributes:
+        doubt: Why this may be the wrong backup, with a list of the candidates, or empty if the choice is
+            clear.
+        warnings: Messages about the backups that were skipped.
+    """
 
     folder: Folder
     doubt: str = ""
@@ -47,7 +53,7 @@ class Choice(NamedTuple):
 
 
 def survey(place: Folder) -> list[Backup | Unusable]:
-    """This backup, or all in this place, oldest first."""
+    """Lists the backups in `place`, oldest first, or `place` alone if it is itself a backup."""
     return sorted(filter(None, map(_read, place.backups())), key=cmp_to_key(_compare))
 
 
@@ -56,7 +62,7 @@ def _read(folder: Folder) -> Backup | Unusable | None:
         if not folder.is_complete():
             return Unusable(folder, "unfinished", f"{folder.shown} is unfinished")
         return Backup(folder, folder.summary())
-    except MissingError:  # just deleted; a bucket with versions may list its name for long
+    except MissingError:  # just deleted; a versioned bucket may keep listing its name
         return None
     except CommandError as problem:
         state = "damaged" if isinstance(problem, DamagedBackupError) else "unreadable"
@@ -81,10 +87,10 @@ def _time(each: Backup | Unusable) -> tuple[int, int]:
 
 
 def _is_after(one: Summary, other: Summary) -> bool:
-    """Whether `one` is certainly the later of two backups of an incarnation.
+    """Returns whether `one` is certainly the later of two backups of the same incarnation.
 
-    The shards' logs and one clock must show it or, where the logs are equal, both clocks. The machine's clock
-    may be wrong, and that of an idle shard is behind after a restart.
+    The shards' logs and one clock must agree on this, or both clocks if the logs are equal. A single clock is
+    not enough, because the machine's clock may be wrong, and an idle shard's clock is behind after a restart.
     """
     shared = one.log_indexes.keys() & other.log_indexes.keys()
     leads = [one.log_indexes[group] - other.log_indexes[group] for group in shared]
@@ -100,7 +106,10 @@ def _dwarfs(one: Summary, other: Summary, namespaces: Collection[str] = ()) -> b
 
 
 def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
-    """This backup, or the newest one of a whole cluster in this place. namespaces: those that are wanted."""
+    """Selects the newest whole-cluster backup in `place`, or `place` if it is itself a backup.
+
+    `namespaces` are the namespaces that the caller wants, or empty for all.
+    """
     if place.backups() == [place]:
         return Choice(place)
     found = survey(place)
@@ -168,7 +177,13 @@ def _doubt(place: Folder, what: str, candidates: list[Backup], namespaces: Colle
 
 
 class Pruned(NamedTuple):
-    """deleted: names of folders. warnings: why others stay. failures: what the store has refused."""
+    """The outcome of `prune`.
+
+    Attributes:
+        deleted: The names of the deleted folders.
+        warnings: Why other backups were kept.
+        failures: The errors for deletions that the store refused.
+    """
 
     deleted: list[str]
     warnings: list[str]
@@ -176,10 +191,11 @@ class Pruned(NamedTuple):
 
 
 def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
-    """Keeps the newest backups that are like the latest one. Unfinished ones are deleted after a day.
+    """Deletes all but the newest `keep` backups of the same series as `latest`.
 
-    Backups of another incarnation stay, and so does the last full one before nearly empty ones: after a
-    disaster, the schedule must not replace the data needed to repair it.
+    Unfinished backups are deleted after a day. Backups of another incarnation are kept, and so is the last
+    full backup before nearly empty ones, because scheduled backups after a disaster must not replace the data
+    that is needed to repair it.
     """
     own, found, done = latest.summary, survey(place)[::-1], Pruned([], [], [])
     older = [

@@ -1,4 +1,4 @@
-"""What a restore does with jobs: the backup's jobs come back paused, and never replace others.
+"""Restores a backup's jobs. They come back paused, and never replace existing jobs.
 
 A running job would write the old values of a backup over newer rows, perhaps from a copy made for a test.
 """
@@ -35,7 +35,11 @@ KEPT = "this cluster has jobs, so those of the backup are not restored"
 async def choose(
     connect: Connect, names: Mapping[str, str], known: pb.GetCatalogResponse
 ) -> tuple[Mapping[str, str], list[str]]:
-    """The names to restore, and notes for the operator. Raises HoldfastError."""
+    """Decides whether the jobs namespace is restored.
+
+    Returns the namespaces to restore and notes for the operator. Raises HoldfastError if the request is
+    refused.
+    """
     if JOBS_NAMESPACE not in names.values():
         return names, []
     if names.get(JOBS_NAMESPACE) != JOBS_NAMESPACE:
@@ -53,9 +57,10 @@ async def choose(
 def of_other_namespaces(
     pages: Iterable[tuple[pb.Records, int]], names: Mapping[str, str], saved: pb.Catalog, present: pb.Catalog
 ) -> tuple[list[str], list[str]]:
-    """The paths of the jobs whose namespace name will belong to another one, and notes for the operator.
+    """Finds the jobs whose namespace name will refer to a different namespace after the restore.
 
-    The administrators of that one could read their settings, and resume them.
+    These jobs must be left out, because the administrators of that namespace could read their settings and
+    resume them. Returns the jobs' paths and notes for the operator.
     """
     then, now = ({each.name: each.home for each in catalog.namespaces} for catalog in (saved, present))
 
@@ -81,9 +86,10 @@ def of_other_namespaces(
 def restored(
     pages: Iterable[tuple[pb.Records, int]], left_out: Collection[str], images: Collection[Image] = ()
 ) -> list[tuple[pb.Records, int]]:
-    """The pages of the namespace of jobs without leases and workers, and with unfinished jobs paused.
+    """Rewrites the pages of the jobs namespace for a restore.
 
-    left_out: the paths of jobs. images: of the namespaces that are restored with them.
+    Leases and workers are dropped, and unfinished jobs are paused. `left_out` holds the paths of jobs to
+    drop, and `images` holds the images of the namespaces that are restored with the jobs.
     """
     pages, dropped = list(pages), {part + path for part in PARTS for path in left_out}
     values = {
@@ -109,7 +115,7 @@ def _paused(key: str, values: Mapping[str, bytes], images: Collection[Image]) ->
     if document is None or entry_of(path, 0, value, values.get(STATUSES + path), None).phase == "done":
         return value
     if document.get("kind") == WRITE_BEHIND and isinstance(document.get("settings"), dict):
-        # By these the job finds out whether a key or its row is newer.
+        # The job uses these revisions to tell whether a key or its row is newer.
         found = pieces(images, path.partition("/")[0])
         if revisions := [(b64encode(keys.start).decode(), image.revision) for keys, image in found if image]:
             fits = len(value) + len(json.dumps(revisions)) < DEFINITION_BYTES_MAX // 2

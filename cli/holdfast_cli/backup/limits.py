@@ -1,6 +1,6 @@
-"""What a restore does with the limits and the eviction of a namespace that already exists.
+"""Reconciles a backup's limits and eviction settings with those of an existing namespace.
 
-Invariant: a limit that an operator has set stays, and no restored key is evicted for it.
+Invariant: a limit that an operator has set is kept, and no restored key is evicted because of it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from holdfast_cli.output import count_text, size_text
 
 
 def keep_own(saved: Namespace, target: Namespace, records: Iterable[pb.Records]) -> list[str]:
-    """Gives the namespace of a backup the limits that its target has. Returns what to tell the operator.
+    """Copies the target's limits into the saved namespace, and returns notes for the operator.
 
     Raises HoldfastError if the records do not fit these limits.
     """

@@ -1,4 +1,4 @@
-"""What a backup contains: its catalog, and which image has each range of keys."""
+"""The manifest of a backup, which records its catalog and which image holds each key range."""
 
 from __future__ import annotations
 
@@ -22,7 +22,13 @@ PLAIN_FORMAT, ENCRYPTED_FORMAT = 1, 2
 
 
 class Image(NamedTuple):
-    """One shard at one log index. stamp_ms: its clock then. size, sha256: of its file."""
+    """A saved copy of one shard at one log index.
+
+    Attributes:
+        stamp_ms: The shard's clock at that index.
+        size: The size of the image's file.
+        sha256: The checksum of the image's file.
+    """
 
     namespace: str
     start: bytes
@@ -37,9 +43,10 @@ class Image(NamedTuple):
 
 
 def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Image | None]]:
-    """All places of a namespace in order, each range with the image that counts for it; None: a gap.
+    """Returns a namespace's key ranges in order, each with its latest image or None for a gap.
 
-    Where images overlap, a shard was split, merged or moved in between. The greater group id is later.
+    Images overlap if a shard was split, merged or moved during the backup. The image with the greater group
+    id is the later one.
     """
     waiting = sorted(
         (image for image in images if image.namespace == namespace), key=lambda i: i.start, reverse=True
@@ -59,12 +66,14 @@ def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Imag
 
 
 class Summary(NamedTuple):
-    """What can be read of a backup without its key.
+    """The part of a manifest that can be read without the encryption key.
 
     Attributes:
-        created_ms, cluster_time_ms: by the clock of the machine that made it, and by the shards' clock.
-        keys: by namespace. log_indexes: by group.
-        key_id: None if it is not encrypted.
+        created_ms: The time of the backup, by the clock of the machine that made it.
+        cluster_time_ms: The time of the backup, by the shards' clocks.
+        keys: The number of keys in each namespace.
+        log_indexes: The log index of each group's image.
+        key_id: The id of the encryption key, or None if the backup is not encrypted.
     """
 
     cluster_id: str
@@ -80,17 +89,20 @@ class Summary(NamedTuple):
     key_id: str | None
 
     def keys_in(self, namespaces: Collection[str]) -> int:
-        """namespaces: empty for all."""
+        """Returns the number of keys in the given namespaces, or in all if none is given."""
         return sum(self.keys.get(name, 0) for name in namespaces or self.keys)
 
     @property
     def series(self) -> tuple[str, int, list[str]]:
-        """Equal for backups that can replace each other."""
+        """A value that is equal for backups that can replace each other."""
         return self.cluster_id, self.incarnation, sorted(self.keys) if self.partial else []
 
     @classmethod
     def decode(cls, data: bytes) -> Summary:
-        """Of an encoded manifest. Raises ValueError with the end of a sentence about the file."""
+        """Reads the summary from an encoded manifest.
+
+        Raises ValueError with a message that is meant to follow the file's name.
+        """
         document = _checked(data)
         with _parsing():
             if document["format"] == ENCRYPTED_FORMAT:
@@ -99,11 +111,11 @@ class Summary(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """See the module docstring.
+    """The catalog and the list of images that make up a backup.
 
     Attributes:
-        partial: it has only some namespaces of its cluster, or salvaged shards.
-        warnings: what no majority has confirmed, for people.
+        partial: Whether the backup has only some of the cluster's namespaces, or has salvaged shards.
+        warnings: Messages for the operator, such as about data that no majority confirmed.
     """
 
     created_ms: int
@@ -136,7 +148,7 @@ class Manifest(NamedTuple):
         )
 
     def encode(self, key: Key | None) -> bytes:
-        """JSON with a checksum of its own. With a key, it shows only the summary."""
+        """Encodes the manifest as checksummed JSON. With a key, all but the summary is encrypted."""
         document = self._asdict() | {
             "format": PLAIN_FORMAT,
             "catalog": json_format.MessageToDict(self.catalog, preserving_proto_field_name=True),
@@ -151,7 +163,11 @@ class Manifest(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes, key: Key | None) -> Manifest:
-        """key: the key for its summary. Raises ValueError with the end of a sentence about the file."""
+        """Decodes a manifest and checks that its images leave no gaps.
+
+        `key` must be the key that the summary names. Raises ValueError with a message that is meant to follow
+        the file's name.
+        """
         document = _checked(data)
         with _parsing():
             if key is not None:

@@ -20,9 +20,9 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast_cli.commands import note
 
 PATIENCE_TIMEOUTS = 6
-"""A step is retried for this many times --timeout."""
+"""How long a step is retried, as a multiple of --timeout."""
 ELECTION_S = 3.0
-"""A failure that lasts longer is reported while the step is still being retried."""
+"""How long a step may keep failing before the user is told that it is being retried."""
 POLICY = replace(
     retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
 )
@@ -30,11 +30,12 @@ T = TypeVar("T")
 
 
 async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False) -> T:
-    """Retries a step, which gets the number of its attempt, while its failure may be transient.
+    """Calls `step` with the attempt number, and retries while its failure may be transient.
 
-    is_first: silent endpoints end it immediately. Later they have answered before, and may do so again.
+    Set `is_first` for a command's first call, which fails immediately if no endpoint responds. In later calls
+    the endpoints have responded before, so they may do so again.
     """
-    attempts: retry.Attempts | None = None  # its time starts at the first failure
+    attempts: retry.Attempts | None = None  # the timeout starts at the first failure
     explain_at, patience_s = math.inf, PATIENCE_TIMEOUTS * admin.timeout_s
     while True:
         try:
@@ -59,5 +60,5 @@ async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, i
 
 
 async def repeatable(admin: Connection, method: Method[Request, Response], request: Request) -> Response:
-    """Sends a change that does no harm if it takes effect twice."""
+    """Sends an idempotent request, retrying transient failures."""
     return await patiently(admin, lambda _: admin.call(method, request, timeout_s=3 * admin.timeout_s))

@@ -1,4 +1,4 @@
-"""Checks the name of a place before fsspec gets it, which takes nearly any text for a local folder.
+"""Validates the name of a place, because fsspec accepts almost any text as a local folder.
 
 Invariant: no refusal repeats any part of the name, which may hold a secret.
 """
@@ -14,13 +14,13 @@ from holdfast_cli.commands import CommandError
 
 _URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+_.-]+)://([^/]*)(.*)", re.DOTALL)
 _LOCAL: Final = ("file", "local")
-# There the text before an @ names an account or a container.
+# In these schemes, the text before an @ names an account or a container.
 _WITH_USER: Final = ("abfs", "abfss", "az", "ftp", "hdfs", "oci", "sftp", "smb", "ssh", "webhdfs")
-# The one form with a secret that works: fsspec logs in with it.
+# This is the only accepted form with a secret, because fsspec uses it to log in.
 _LOGIN: Final = re.compile(r"^((?:s?ftp|smb|ssh|webhdfs)://[^/:@]+):[^/?#]*@(?=[^/@]+(/[^@]*)?\Z)")
 _PARAMETER: Final = re.compile(r"[?&;#][^/]*=")
 _PASSWORD: Final = re.compile(r":.*@", re.DOTALL)
-# One letter before the colon is a drive of Windows, and two digits on each side are a time.
+# One letter before the colon is a Windows drive, and two digits on each side are a time.
 _MISSPELT: Final = re.compile(
     r"(?!file:/|[A-Za-z]:|[^:]*\d\d:\d\d(?!\d))[^/\\]*:|.*://|(s3a?|gc?s|az|abfss?);?//"
 )
@@ -28,7 +28,10 @@ _EXAMPLE: Final = "s3://bucket/backups"
 
 
 def check(place: str) -> str:
-    """The name as it may be printed. Raises CommandError unless it is a folder, or the URL of one store."""
+    """Validates the name of a place and returns it in a form that is safe to print.
+
+    Raises CommandError unless it is a folder or the URL of a single store.
+    """
     shown = _LOGIN.sub(r"\1@", place)
     if problem := _problem(shown):
         raise CommandError(problem)
@@ -57,7 +60,7 @@ def _has_credentials(scheme: str, authority: str, path: str) -> bool:
     if scheme in _LOCAL:
         return False
     is_user = "@" in authority and scheme not in _WITH_USER
-    is_no_port = re.search(r":\d*\D", authority) and not authority.startswith("arn:")  # an access point of S3
+    is_no_port = re.search(r":\d*\D", authority) and not authority.startswith("arn:")  # an S3 access point
     return bool(is_user or is_no_port or "?" in authority + path or _PASSWORD.search(authority + path))
 
 

@@ -38,9 +38,15 @@ from holdfast_cli.progress_display import Show
 
 WRITES_IN_FLIGHT = 4
 FULL_PAUSE_S = 0.5
-"""Nodes compress a new shard a few seconds after its first keys, so they may be full only until then."""
+"""The pause before retrying a write to a full node.
+
+Nodes compress a new shard a few seconds after its first keys arrive, so they may be full only until then.
+"""
 REVISIONS_AFTER_BACKUP = 1 << 32
-"""More than a shard has used between a backup and its loss. It counts if this machine's clock is behind."""
+"""An upper bound on the revisions that a shard used between its backup and its loss.
+
+It only matters if this machine's clock is behind.
+"""
 UNFINISHED = (
     "the namespaces that were closed for the restore stay closed: run the command again, or run"
     " `holdfast backup restore --abort`"
@@ -48,7 +54,12 @@ UNFINISHED = (
 
 
 class _Work(NamedTuple):
-    """What a restore brings. names: as for `restore`. users: they replace the cluster's users."""
+    """Everything that a restore will write to the cluster.
+
+    Attributes:
+        names: The new name of each namespace to restore, by its name in the backup.
+        users: Whether the backup's users replace the cluster's users.
+    """
 
     folder: Folder
     manifest: Manifest
@@ -58,7 +69,10 @@ class _Work(NamedTuple):
     jobs_left_out: Collection[str] = ()
 
     def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
-        """The keys of a namespace in order, with the stamps of their images. Raises DamagedBackupError."""
+        """Yields a namespace's records in key order, each page with the stamp of its image.
+
+        Raises DamagedBackupError if an image is damaged.
+        """
         if self.names[namespace] == JOBS_NAMESPACE:
             images = [each for each in self.manifest.images if self.names[each.namespace] == each.namespace]
             return iter(jobs.restored(self._saved(namespace), self.jobs_left_out, images))
@@ -75,9 +89,10 @@ async def restore(
     admin: Connection, folder: Folder, names: Mapping[str, str], show: Show, connect: jobs.Connect, *,
     other_cluster: bool, users: bool | None, dry_run: bool,
 ) -> dict[str, Any]:  # fmt: skip
-    """Returns JSON fields.
+    """Restores the backup in `folder`, and returns the outcome as JSON fields.
 
-    names: of namespaces in the backup, with their new names; empty: all. users: None if no option decides.
+    `names` maps namespaces in the backup to their new names, or is empty to restore all of them. `users` says
+    whether to replace the cluster's users, or is None if no option specifies it.
     """
     manifest, is_all = folder.manifest(), not names
     for name in names.keys() - manifest.namespaces:
@@ -138,7 +153,7 @@ def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
 
 
 def _keep_consumers(work: _Work) -> list[str]:
-    """A namespace keeps its consumers only under its own name. Returns notes for the operator."""
+    """Drops the consumers of renamed namespaces, and returns notes about the consumers that stay."""
     notes = []
     for saved in work.manifest.catalog.namespaces:
         if work.names.get(saved.name) != saved.name:
@@ -156,7 +171,7 @@ async def abort(admin: Connection) -> list[str]:
     known = await _catalog(admin, is_first=True)
     if not known.restore.id:
         raise _refused("there is no unfinished restore")
-    if not known.restore.staged:  # possible while a node is down
+    if not known.restore.staged:  # this path works even while a node is down
         await repeatable(admin, Admin.end_restore, pb.EndRestoreRequest(id=known.restore.id, abort=True))
         return list(known.restore.namespaces)
     steps = _Steps(admin, known)
@@ -188,14 +203,14 @@ def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: boo
 
 
 def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) -> None:
-    """The cluster refuses this too, but only when the restore begins."""
+    """Refuses targets that have consumers. The cluster would only do so once the restore begins."""
     for target in known.catalog.namespaces:
         if target.consumers and target.name in names and target.name not in known.restore.staged:
             raise _refused(has_consumers_text(target.name, [each.name for each in target.consumers]))
 
 
 class _Steps:
-    """One restore."""
+    """Performs the steps of one restore against the cluster."""
 
     def __init__(self, admin: Connection, known: pb.GetCatalogResponse) -> None:
         self._keys = 0
@@ -206,7 +221,10 @@ class _Steps:
         self._epoch = 0
 
     async def check_empty(self, names: Collection[str]) -> None:
-        """A first look, which disturbs no client. `run` looks again when no client can write any more."""
+        """Checks that the target namespaces are empty, without disturbing clients.
+
+        `run` checks again once clients can no longer write.
+        """
         for replica in (await survey.replicas(self._admin)).found:
             name = replica.status.shard.namespace
             is_current = replica.role == "leader" and self._map.group(replica.group)
@@ -214,7 +232,7 @@ class _Steps:
                 raise not_empty(name)
 
     async def check_creatable(self, work: _Work) -> None:
-        """Asks for a dry run of each creation, under an unused name because the target may exist."""
+        """Dry-runs the creation of each namespace, under an unused name because it may exist."""
         for saved in work.manifest.catalog.namespaces:
             if (name := work.names.get(saved.name)) is None:
                 continue
@@ -332,7 +350,10 @@ class _Steps:
     async def _send(
         self, name: str, place: bytes, records: pb.Records, stamp_ms: int, revision: int, attempt: int
     ) -> tuple[bytes, int]:
-        """Gives the shard at a place its part of the records. Returns its end and its number of keys."""
+        """Sends the shard that holds `place` its share of the records.
+
+        Returns the end of the shard's range and its number of keys.
+        """
         if attempt:
             await self._refresh_map()
         shard = self._map.at(name, place)

@@ -1,7 +1,7 @@
-"""What a restore does with the users and the access settings of a backup.
+"""Decides how a backup's users and access settings are restored.
 
-Invariant: keys that permissions or revocations protected come into a cluster without them, and users are left
-behind, only if asked.
+Invariant: unless the operator asks for it, a restore never leaves users behind, and never puts keys into a
+cluster that lacks the permissions or revocations that protected them.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ _SETTINGS, _REVOKED = "namespace/", "revoked/"
 def brings_users(
     saved: pb.Catalog, known: pb.GetCatalogResponse, *, asked: bool | None, is_all: bool
 ) -> bool:
-    """Whether the backup's users replace the cluster's. Raises HoldfastError if the operator must decide.
+    """Returns whether the backup's users replace the cluster's users.
 
-    asked: --replace-users, --no-users, or neither. is_all: all namespaces are restored.
+    `asked` is True for --replace-users, False for --no-users, and None for neither. `is_all` says whether all
+    namespaces are restored. Raises HoldfastError if the operator must decide.
     """
     present = known.catalog
     if asked is False or known.restore.whole_cluster:
@@ -55,7 +56,10 @@ def brings_users(
 
 
 def afterwards(saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool) -> tuple[bool, list[str]]:
-    """Whether access control is on afterwards, and notes for the operator. users: see `brings_users`."""
+    """Returns whether access control will be on after the restore, and notes for the operator.
+
+    `users` is the result of `brings_users`.
+    """
     if not known.restore.founder_only:
         return (users and saved.access_enabled) or known.catalog.access_enabled, []
     if not users:
@@ -68,7 +72,10 @@ def afterwards(saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool) 
 def namespace_settings(
     saved: pb.Catalog, present: pb.Catalog, names: Mapping[str, str]
 ) -> list[access_pb2.NamespaceAccess]:
-    """The access settings of the restored namespaces, under their new names. The stricter value counts."""
+    """Returns the access settings of the restored namespaces, under their new names.
+
+    Where the backup and the cluster differ, the stricter value wins.
+    """
     found = []
     for name, new_name in names.items():
         old = access_pb2.NamespaceAccess.FromString(saved.access.get(_SETTINGS + name, b""))
@@ -86,6 +93,6 @@ def namespace_settings(
 
 
 def add_settings(catalog: pb.Catalog, settings: list[access_pb2.NamespaceAccess]) -> None:
-    """Puts the settings among the rows that replace the cluster's rows."""
+    """Adds the settings to the catalog's access table, which will replace the cluster's table."""
     for each in settings:
         catalog.access[_SETTINGS + each.name] = each.SerializeToString()

@@ -1,4 +1,4 @@
-"""Tells a backup that is being written from one whose process has ended, by a locked file in its folder.
+"""A lock file that distinguishes a running backup from one whose process has died.
 
 Invariants:
 - The file has content only once its owner has locked it.
@@ -27,7 +27,7 @@ def held(folder: Path) -> Iterator[None]:
 
 
 def take_over(folder: Path) -> bool:
-    """Removes the file if its owner is known to have ended. Returns whether it did."""
+    """Removes the lock file if its owner is known to have exited, and returns whether it did."""
     with contextlib.suppress(OSError), (folder / NAME).open("r+b") as file:
         if file.read(1) and _try_lock(file):
             (folder / NAME).unlink()

@@ -1,4 +1,4 @@
-"""Where a backup gets its catalog and its images, also while groups have no majority."""
+"""Chooses where a backup reads its catalog and images, even when groups have no majority."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from holdfast.v1.placement_pb2 import ListReplicasRequest, Node
 
 
 class Sources:
-    """Of one backup. salvage: it also takes replicas that no majority confirms.
+    """Selects the nodes that one backup reads from.
 
     Attributes:
-        warnings: about the latest catalog.
+        salvage: Whether to accept replicas that no majority confirms.
+        warnings: Warnings about the most recently fetched catalog.
     """
 
     def __init__(self, admin: Connection, *, salvage: bool) -> None:
@@ -28,11 +29,11 @@ class Sources:
         self.warnings: list[str] = []
         self._admin = admin
         self._no_leader: NoQuorumError | None = None
-        self._failed: dict[str, int] = {}  # by address: the number of its latest failure
-        self._applied: dict[tuple[int, int], int] = {}  # by group and node
+        self._failed: dict[str, int] = {}  # the sequence number of each address's latest failure
+        self._applied: dict[tuple[int, int], int] = {}  # applied indexes, by group and node
 
     async def catalog(self) -> pb.GetCatalogResponse:
-        """The placement leader's catalog, or else the newest copies that the nodes have."""
+        """Fetches the placement leader's catalog, or else merges the nodes' own copies."""
         await self._find_socket()
         if self.salvage:
             replicas = (await survey.replicas(self._admin, await self._nodes())).found
@@ -64,7 +65,10 @@ class Sources:
         return known
 
     async def _find_socket(self) -> None:
-        """Calls to a node take its admin.sock, if that is the endpoint: its owner has no certificate."""
+        """Routes calls to the local node through admin.sock, if that is the only endpoint.
+
+        The owner of the socket has no certificate with which to use the node's address.
+        """
         admin, (endpoint, *others) = self._admin, self._admin.endpoints
         if endpoint.startswith("unix:") and not others and not admin.routes:
             own = await admin.list_replicas(ListReplicasRequest(digests=ListReplicasRequest.DIGESTS_OMITTED))
@@ -72,7 +76,7 @@ class Sources:
             admin.routes |= {node.address: endpoint for node in nodes if node.id == own.node and node.address}
 
     async def _nodes(self) -> list[Node]:
-        """Only connected ones: a new cluster may answer at the address of a lost node."""
+        """Returns only the nodes that are up, as a new cluster may answer at a lost node's address."""
         nodes, _ = await survey.nodes(self._admin)
         for node in nodes:
             if node.state != node.STATE_UP:
@@ -80,7 +84,10 @@ class Sources:
         return [node for node in nodes if node.state == node.STATE_UP]
 
     async def _copies(self) -> list[pb.GetCatalogResponse]:
-        """One node is not enough: it may have been down when a namespace was created."""
+        """Fetches the copy of the catalog from every node that is up.
+
+        One node is not enough, because it may have been down when a namespace was created.
+        """
         request, found = pb.GetCatalogRequest(own_copy=True), []
 
         async def ask(address: str) -> None:
@@ -91,11 +98,11 @@ class Sources:
         return found
 
     def replica_of(self, shard: Shard) -> Replica | None:
-        """The replica to read next. None: salvaging has found none that ever had data."""
+        """Returns the replica to read next, or None if a salvage found none that ever had data."""
         if self.salvage:
             best = max(shard.replicas, key=lambda each: self._applied.get((shard.group, each.node), 0))
             return best if self._applied.get((shard.group, best.node)) else None
-        # Followers first, and those that have failed last.
+        # Prefer followers, and try replicas that have failed last.
         return min(shard.replicas, key=lambda r: (self._failed.get(r.address, 0), r.node == shard.leader))
 
     def note_failure(self, address: str) -> None:
@@ -103,7 +110,11 @@ class Sources:
 
 
 def _newest(copies: list[pb.GetCatalogResponse]) -> pb.GetCatalogResponse:
-    """The newest permissions and map, with the splits, merges and moves that any node has seen since."""
+    """Merges the nodes' copies of the catalog into one.
+
+    The result has the newest permissions and map, plus the splits, merges and moves that any node has seen
+    since.
+    """
     known = pb.GetCatalogResponse()
     known.CopyFrom(max(copies, key=lambda copy: (copy.map.epoch, copy.catalog.HasField("planning"))))
     shards = wire.shard_map(known.map)

@@ -1,4 +1,4 @@
-"""The files of backups, in a folder or in anything that fsspec reaches.
+"""Reads and writes the files of backups, in a local folder or any store that fsspec supports.
 
     PLACE/CLUSTER-TIME/shard-GROUP.gz    gzip of holdfast.v1.Records, each behind its length (u32 big endian)
     PLACE/CLUSTER-TIME/shard-GROUP.enc   in place of it: the same, encrypted
@@ -37,10 +37,10 @@ from holdfast_cli.commands import CommandError
 MANIFEST: Final = "manifest.json"
 MANIFEST_BYTES_MAX: Final = 64 << 20
 CHUNK_BYTES_MAX: Final = 2 << 20
-BLOCK_BYTES: Final = 8 << 20  # of an object store
+BLOCK_BYTES: Final = 8 << 20  # the block size for object stores
 _TIME: Final = "%Y%m%dT%H%M%S.%f"
 _FOLDER: Final = re.compile(r"(.+)-([0-9]{8}T[0-9]{6}\.[0-9]{3})Z")
-# They have no folders, and `makedirs` would create a misspelt bucket.
+# These stores have no folders, and `makedirs` would create a misspelt bucket.
 _WITH_BUCKETS: Final = re.compile(r"(s3a?|gc?s|az|abfss?)://")
 _OURS: Final = re.compile(r"shard-[0-9]+\.(gz|enc)|manifest\.json(\.new)?|running\.lock")
 T = TypeVar("T")
@@ -73,11 +73,12 @@ def _using(where: str) -> Iterator[None]:
 
 
 class Folder:
-    """A backup, or the place that holds backups. Methods raise CommandError.
+    """A backup, or the place that holds backups. Its methods raise CommandError.
 
     Attributes:
-        key: of all that is written and read here, except summaries. None: no encryption.
-        named_cluster, named_ms: from the folder's name; empty and 0 if it is not a backup's name.
+        key: The key that encrypts everything here except summaries, or None for no encryption.
+        named_cluster: The cluster id in the folder's name, or empty if that is not a backup's name.
+        named_ms: The time in the folder's name, or 0 if that is not a backup's name.
     """
 
     def __init__(self, url: str, key: Key | None = None) -> None:
@@ -104,7 +105,10 @@ class Folder:
     # ---- a place ----
 
     def new_backup(self, cluster_id: str, now_ms: int) -> Folder:
-        """The folder for a backup, which can be written and listed. Only its owner can read it."""
+        """Creates the folder for a new backup, and checks that it can be written and listed.
+
+        A local folder is readable only by its owner.
+        """
         when = datetime.fromtimestamp(now_ms / 1000, UTC).strftime(_TIME)[:-3]
         found = Folder(f"{self._url}/{cluster_id}-{when}Z", self.key)
         with _using(self.shown):
@@ -117,7 +121,7 @@ class Folder:
         return found
 
     def backups(self) -> list[Folder]:
-        """This folder if it is a backup; otherwise those in it, complete or not."""
+        """Returns the backups in this folder, complete or not, or the folder itself if it is one."""
         names = self._names()
         if any(map(_OURS.fullmatch, names)):
             return [self]
@@ -151,7 +155,7 @@ class Folder:
         return MANIFEST in self._names()
 
     def summary(self) -> Summary:
-        """Needs no key."""
+        """Reads the backup's summary, which does not need the encryption key."""
         return self._decoded(Summary.decode)
 
     def manifest(self) -> Manifest:
@@ -216,7 +220,10 @@ class Folder:
             return ImageWriter(self._fs.open(f"{self._path}/{name}", "wb", BLOCK_BYTES), self, name)
 
     def read(self, image: Image) -> Iterator[pb.Records]:
-        """The keys of an image. Raises DamagedBackupError, at the latest after the last of them."""
+        """Yields the records of an image.
+
+        Raises DamagedBackupError if the image is damaged, possibly only after the last record.
+        """
         name = self._file(image.group)
         where, keys = f"{self.shown}/{name}", 0
         with _using(where):
@@ -244,7 +251,7 @@ class Folder:
 
 
 class _Counted:
-    """A file with the size and the digest of what has passed."""
+    """A file wrapper that tracks the size and digest of the data that passes through it."""
 
     def __init__(self, file: Any) -> None:
         self.file, self.size, self.digest = file, 0, hashlib.sha256()
@@ -293,7 +300,7 @@ class ImageWriter(_Counted):
         self._abandon()
 
     def _abandon(self) -> None:
-        """Ends an upload without sending more. Its errors would only hide the first one."""
+        """Aborts the upload, ignoring errors because they would hide the original one."""
         with contextlib.suppress(Exception):
             if isinstance(self.file, AbstractBufferedFile):
                 self.file.closed = True

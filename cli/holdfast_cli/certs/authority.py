@@ -32,7 +32,7 @@ from holdfast_cli.commands import CommandError
 from holdfast_cli.safe_files import replace_file
 
 BACKDATED = timedelta(hours=1)
-"""A certificate is valid so long before it was made, for machines whose clock is behind."""
+"""How far a certificate's validity is backdated, to allow for clocks that are behind."""
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
 _COMMENT = x509.ObjectIdentifier("2.16.840.1.113730.1.13")
 _CRL = re.compile(rb"-----BEGIN X509 CRL-----[^-]*-----END X509 CRL-----")
@@ -40,7 +40,7 @@ _PEM = serialization.Encoding.PEM
 
 
 class Authority:
-    """See the module docstring. Methods raise CommandError and OSError."""
+    """A certificate authority stored in a folder. Its methods raise CommandError and OSError."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -50,7 +50,7 @@ class Authority:
 
     @contextlib.contextmanager
     def batch(self) -> Iterator[None]:
-        """For many certificates: reads the CA once, and syncs the disk at the end."""
+        """Speeds up issuing many certificates by reading the CA once and syncing only at the end."""
         self._batch_signer = self._signer()
         try:
             yield
@@ -70,7 +70,10 @@ class Authority:
         _write_key(self.key_file, key)
 
     def retire_earlier(self) -> None:
-        """Trusts only the CA that signs. Refused while a certificate in the folder needs another one."""
+        """Removes all CAs but the current one from ca.crt.
+
+        Refuses while a certificate in the folder still needs an earlier CA.
+        """
         ca, _ = self._signer()
         others = (file for file in sorted(self.folder.glob("*.crt")) if file != self.bundle)
         earlier = (file for file in others if read(file)[0].issuer != ca.subject)
@@ -91,7 +94,10 @@ class Authority:
         return self._issue(stem, name, [*map(alternative_name, hosts)], valid_for, now, is_node=bool(hosts))
 
     def issue_for_device(self, stem: str, name: str, user: str, device: str, valid_for: timedelta) -> Path:
-        """As `issue`. user: empty for the one that covers the device's name."""
+        """Writes STEM.crt and STEM.key for a device.
+
+        An empty `user` stands for the wildcard user that matches the device's name.
+        """
         uri = x509.UniformResourceIdentifier(uri_of(user, device))
         return self._issue(stem, name, [uri], valid_for, None, is_node=False)
 
@@ -106,7 +112,7 @@ class Authority:
         return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, renewals=renewals)
 
     def write_crl(self, file: Path, revoked: Sequence[Path]) -> tuple[datetime, list[Path]]:
-        """Writes a revocation list. Returns its end, and the certificates that it cannot revoke.
+        """Writes a revocation list, and returns its expiry and the certificates it cannot revoke.
 
         A broker refuses all clients of a CA whose list has expired or is missing. So a list lasts as long as
         its CA, and the file keeps the lists of earlier CAs, which can no longer sign.
@@ -187,7 +193,7 @@ class Authority:
 
 
 def read(file: Path) -> list[x509.Certificate]:
-    """The certificates in a file."""
+    """Reads all certificates from a PEM file."""
     try:
         with file.open("rb") as source:
             return x509.load_pem_x509_certificates(source.read(FILE_BYTES_MAX))
@@ -196,7 +202,10 @@ def read(file: Path) -> list[x509.Certificate]:
 
 
 def _lists_in(file: Path) -> list[x509.CertificateRevocationList]:
-    """The revocation lists in a file that is about to be replaced. It must not be a key, for example."""
+    """Reads the revocation lists from a file that is about to be replaced.
+
+    Raises CommandError if the file contains anything else, such as a key.
+    """
     data = file.read_bytes() if file.exists() else b""
     with contextlib.suppress(ValueError):
         if not _CRL.sub(b"", data).strip():
@@ -205,12 +214,12 @@ def _lists_in(file: Path) -> list[x509.CertificateRevocationList]:
 
 
 def encoded(file: Path) -> bytes:
-    """The first certificate in a file, in DER."""
+    """Returns the first certificate in a file, encoded as DER."""
     return read(file)[0].public_bytes(serialization.Encoding.DER)
 
 
 def describe(file: Path) -> list[dict[str, Any]]:
-    """The JSON fields of each certificate in a file."""
+    """Returns the JSON fields of each certificate in a file."""
     return [{"file": str(file), **_fields(certificate)} for certificate in read(file)]
 
 
@@ -244,7 +253,10 @@ def _name(text: str) -> x509.Name:
 
 @contextlib.contextmanager
 def _long_names() -> Iterator[None]:
-    """RFC 5280 allows a common name 64 characters. A broker needs the whole name, and OpenSSL takes it."""
+    """Suppresses the warning about common names that exceed RFC 5280's 64 characters.
+
+    A broker needs the device's whole name, and OpenSSL accepts it.
+    """
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Attribute's length")
         yield
@@ -256,7 +268,7 @@ def _name_text(name: x509.Name) -> str:
 
 
 def alternative_name(text: str) -> x509.GeneralName:
-    """How a certificate names a host. Raises CommandError."""
+    """Converts a host name or IP address to a subject alternative name, or raises CommandError."""
     if text.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 - it is refused
         raise CommandError(
             f"clients cannot connect to {text}: give the names or addresses at which the node is reached"
@@ -272,7 +284,7 @@ def alternative_name(text: str) -> x509.GeneralName:
 
 
 def _comment(text: str) -> x509.UnrecognizedExtension:
-    """Its value is an IA5String in DER."""
+    """Builds a comment extension, whose value is a DER-encoded IA5String."""
     size = len(text).to_bytes((len(text).bit_length() + 7) // 8)
     long_form = bytes([0x80 | len(size)]) if len(text) >= 0x80 else b""
     return x509.UnrecognizedExtension(_COMMENT, b"\x16" + long_form + size + text.encode())

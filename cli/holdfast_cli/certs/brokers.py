@@ -1,7 +1,7 @@
-"""What only the folder of a CA shows about devices at an MQTT broker: who is revoked, and who expires.
+"""Builds the revocation list and expiry metrics for devices that connect to an MQTT broker.
 
-A cluster revokes keys and names, but a broker needs serial numbers. So both cover only the folder's
-certificates, present and replaced.
+A cluster revokes keys and names, but a broker needs serial numbers, which only the CA's folder has. Both
+outputs therefore cover only that folder's certificates, current and replaced.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import Fields, count_text, print_result
 
 METRIC = "holdfast_mqtt_expiry_timestamp_seconds"
-"""Workers export it for the bridge and the broker."""
+"""The expiry metric, which workers also export for the bridge and the broker."""
 
 
 def write_crl(options: Options, signer: authority.Authority, file: Path) -> None:
-    """Lists the certificates that the cluster or the folder has revoked, by key or by the device's name."""
+    """Writes a CRL of the certificates that the cluster or folder has revoked, by key or device."""
     rows = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
     revoked, cas = Revoked(rows), [ca for _, ca in fields_in(signer.bundle.read_bytes())]
     listed, devices = [], set()
@@ -60,7 +60,7 @@ def write_crl(options: Options, signer: authority.Authority, file: Path) -> None
 
 
 def metrics(folder: Path, cluster: str) -> str:
-    """The first expiry among the devices' certificates that are not revoked, in the format of Prometheus.
+    """Returns the earliest expiry of an unrevoked device certificate as Prometheus metrics.
 
     A device may still use a replaced certificate, so those count until they expire.
     """
@@ -80,14 +80,17 @@ def metrics(folder: Path, cluster: str) -> str:
 
 
 def _certificates(folder: Path) -> Iterator[tuple[bool, Fields]]:
-    """Each but the CAs, and whether it is replaced. A damaged file is an error: it may be one that counts."""
+    """Yields each certificate except the CAs, along with whether it has been replaced.
+
+    A damaged file is an error, because it may hold a certificate that affects the result.
+    """
     for file in (*sorted(folder.glob("*.crt")), *sorted((folder / records.REPLACED).glob("*.crt"))):
         if (fields := authority.describe(file)[0])["kind"] != "ca":
             yield file.parent != folder, fields
 
 
 def _devices_of(fields: Fields) -> set[str]:
-    """The one that nodes take it for, and the one that a broker does."""
+    """Returns the device names that nodes and a broker would read from a certificate."""
     if fields["kind"] == "node" or fields["name"] == BRIDGE:
         return set()
     return {fields["device"], unquote(fields["name"])} - {None}

@@ -116,7 +116,6 @@ _replace_option = click.option("--replace", is_flag=True, help="Replace the file
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "certs", "Issues and revokes TLS certificates.", EXAMPLES)
     verb(group, "ca", _CA)(ca)
     verb(group, "node", _NODE)(node)
@@ -353,7 +352,10 @@ def crl(options: Options, file: Path, folder: Path) -> None:
 
 
 def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:
-    """The key that is meant. For a file, also the fields of its first certificate."""
+    """Builds the revocation request for a FILE, KEY or --device argument.
+
+    Also returns the fields of the file's first certificate, or None if no file was given.
+    """
     if (text is None) == (device is None):
         raise click.UsageError("give one of FILE, KEY and --device NAME")
     if text is None:
@@ -409,7 +411,10 @@ def _issue_for_device(folder: Path, subject: subjects.Subject, days: int, replac
 def _issue_many(
     options: Options, folder: Path, named: list[subjects.Subject], days: int, replace: bool
 ) -> None:
-    """The key is written before the certificate, so a second run completes an interrupted one."""
+    """Issues a certificate for each device, keeping existing ones unless `replace` is set.
+
+    The key is written before the certificate, so a second run completes an interrupted one.
+    """
     made = 0
     with _opened(folder) as signer, signer.batch():
         for subject in named:

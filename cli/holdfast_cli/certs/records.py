@@ -1,4 +1,4 @@
-"""What the folder of a CA remembers beside the present certificates.
+"""Records of replaced and revoked certificates, kept in the CA's folder.
 
     replaced/STEM.KEY.crt   a certificate that STEM.crt was before. It stays valid, so it must stay known.
     revoked/KEY             an empty file for a key that is known to be revoked, so that it is not renewed
@@ -21,7 +21,7 @@ REPLACED, REVOKED = "replaced", "revoked"
 
 
 def keep_replaced(file: Path, now: float, *, syncs: bool) -> None:
-    """Call this before the file is overwritten. Does nothing unless it has an unexpired certificate."""
+    """Saves a copy of a certificate that is about to be overwritten, unless it has expired."""
     data = file.read_bytes() if file.exists() else b""
     with contextlib.suppress(ValueError):
         for _, fields in list(fields_in(data))[:1]:
@@ -32,7 +32,7 @@ def keep_replaced(file: Path, now: float, *, syncs: bool) -> None:
 
 
 def replaced_in(folder: Path) -> dict[Path, list[Path]]:
-    """The replaced certificates, by the file that they have been."""
+    """Returns the copies of replaced certificates, grouped by their original file."""
     found = defaultdict(list)
     for copy in sorted((folder / REPLACED).glob("*.crt")):
         found[folder / f"{copy.stem.rpartition('.')[0]}.crt"].append(copy)

@@ -1,7 +1,7 @@
-"""Revokes a certificate with those that it has replaced, and finds the revoked ones before a renewal.
+"""Revokes a certificate and its predecessors, and finds revoked certificates before a renewal.
 
-A cluster revokes keys. The folder of the CA knows which keys a name has had (records.py), unless a release up
-to 0.3.0 has renewed it. `revoke_earlier` reaches those too.
+A cluster revokes keys. The CA's folder knows which keys a name has had (records.py), unless a release up to
+0.3.0 renewed the certificate. `revoke_earlier` covers that case too.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from holdfast_cli.output import Fields, print_result, remark
 
 
 def folder_of(text: str, folder: Path) -> Path:
-    """The folder of the CA that the named file is in, or else the given one."""
+    """Returns the CA folder that contains the file `text`, or `folder` if there is none."""
     parent = Path(text).parent
     parent = parent.parent if parent.name == records.REPLACED else parent
     has_records = (parent / "ca.key").exists() or (parent / records.REPLACED).is_dir()
@@ -31,7 +31,7 @@ def folder_of(text: str, folder: Path) -> Path:
 
 
 def request_for(fields: Fields) -> pb.RevokeCertificateRequest:
-    """fields: of `authority.describe`."""
+    """Builds a revocation request from the fields that `authority.describe` returns."""
     hosts = [host.lower() for host in fields["hosts"]]
     return pb.RevokeCertificateRequest(key=fields["key"], name=revocation_name(fields["name"]), hosts=hosts)
 
@@ -39,7 +39,11 @@ def request_for(fields: Fields) -> pb.RevokeCertificateRequest:
 def revoke(
     options: Options, request: pb.RevokeCertificateRequest, named: Fields | None, folder: Path
 ) -> None:
-    """named: the certificate, if it was given as a file. Then a present one takes its earlier ones along."""
+    """Revokes a key, and reports which certificates with the same name still work.
+
+    `named` describes the certificate if it was given as a file. If it is the current certificate for its
+    name, the certificates that it replaced are revoked too.
+    """
     found = _revoke_one(options, request, folder)
     known = list(_certificates_in(folder))
     own = [(file, fields) for file, fields in known if fields["key"] == request.key]
@@ -75,7 +79,7 @@ def revoke(
 
 
 def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
-    """Revokes the certificates that had these names before this one, known or not."""
+    """Revokes all earlier certificates with the same names, even if the folder lacks them."""
     if named["kind"] == "ca":
         raise CommandError(
             f"{named['file']} is a CA: revoke an earlier one by its key, from `certs show -o json`"
@@ -151,7 +155,7 @@ def _remember(folder: Path, keys: Collection[str]) -> None:
 
 
 def _certificates_in(folder: Path) -> Iterator[tuple[Path, Fields]]:
-    """Present and replaced ones, each with the file that it is or was."""
+    """Yields the current and replaced certificates in a folder, each with its original file."""
     replaced = ((file, copy) for file, copies in records.replaced_in(folder).items() for copy in copies)
     for file, source in (*((file, file) for file in sorted(folder.glob("*.crt"))), *replaced):
         with contextlib.suppress(CommandError, OSError):  # a damaged file must not stop a revocation
@@ -159,7 +163,10 @@ def _certificates_in(folder: Path) -> Iterator[tuple[Path, Fields]]:
 
 
 def _holder(fields: Fields) -> tuple[object, ...]:
-    """Nodes without an id share their name."""
+    """Returns a value that identifies a certificate's holder.
+
+    It includes the hosts, because nodes without an id all have the same name.
+    """
     return ("device", fields["device"]) if fields["device"] else (fields["name"], *fields["hosts"])
 
 
@@ -177,7 +184,11 @@ def _covered(revoked: Revoked, certificates: Iterable[Fields]) -> set[str]:
 
 
 def revoked_among(options: Options, certificates: Collection[Fields], folder: Path) -> set[str]:
-    """Their keys, by the folder and by the cluster if one is named. That may be down for a renewal."""
+    """Returns the keys of the given certificates that are revoked.
+
+    It uses the folder's records, and also asks the cluster if one is specified. A failure to reach the
+    cluster is only a warning, because the cluster may be down during a renewal.
+    """
     try:
         if "endpoints" in options.given or options.context is not None:
             _remember(folder, _covered(_revocations(options), certificates))

@@ -1,4 +1,7 @@
-"""The certificates of devices: their common names and files. Nodes read only the URI in them."""
+"""Chooses the common names and file names of device certificates.
+
+Nodes read only the URI in such a certificate.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,14 @@ from holdfast_cli.commands import CommandError
 
 COMMON_NAME_BYTES_MAX = 64
 BRIDGE = "holdfast-bridge"
-"""The user whom deploy/mosquitto/holdfast.acl lets use all shadows."""
+"""The user that deploy/mosquitto/holdfast.acl allows to access all shadows."""
 
 
 class Subject(NamedTuple):
-    """The fields of a device's certificate. user: empty for the one that covers the device's name."""
+    """The identity in a device's certificate.
+
+    An empty `user` stands for the wildcard user that matches the device's name.
+    """
 
     common_name: str
     user: str
@@ -29,16 +35,21 @@ class Subject(NamedTuple):
 
     @property
     def stem(self) -> str:
-        """Of its files. The hash keeps names apart that differ in case, in special characters, or late."""
+        """The name of the certificate's files, without the extension.
+
+        The hash distinguishes device names that differ only in case, in special characters, or after the
+        point of truncation.
+        """
         readable = re.sub("[^A-Za-z0-9]+", "-", self.device)[:47].strip("-") or "device"
         return f"{readable}-{hashlib.sha256(chr(0).join(self).encode()).hexdigest()[:16]}"
 
 
 def subject_of(user: str, device: str, *, for_broker: bool) -> Subject:
-    """Raises CommandError.
+    """Builds the subject of a device's certificate, or raises CommandError for a reserved name.
 
-    A broker needs the name of the device as the common name. But a node of an earlier release takes that for
-    a user, if it can be one. With a # it is no user there, and no device at a broker.
+    A broker needs the device's name as the common name, but a node of an earlier release treats that as a
+    user if it is a valid user name. A common name with a # is neither a user on such a node nor a device at a
+    broker.
     """
     name = spelling(device)
     if for_broker and name == BRIDGE:

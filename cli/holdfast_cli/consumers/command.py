@@ -1,4 +1,4 @@
-"""`holdfast consumer ...`: manages the consumers of a namespace's changes, and prints what waits for one."""
+"""`holdfast consumer ...`: manages a namespace's consumers, and prints their pending changes."""
 
 from __future__ import annotations
 
@@ -73,7 +73,6 @@ UNKNOWN_BACKLOG = (
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "consumer", "Manages consumers and reads their change queues.", EXAMPLES)
     verb(group, "create", _CREATE)(create)
     verb(group, "list", _LIST)(list_consumers)
@@ -132,12 +131,12 @@ def list_consumers(options: Options, namespace: str) -> None:
 
 
 def consumer_fields(consumer: Consumer) -> dict[str, Any]:
-    """Its settings and its backlog, for JSON."""
+    """Returns a consumer's settings and backlog as JSON fields."""
     return {**_settings(consumer), "backlog": consumer.backlog._asdict()}
 
 
 def print_consumers(options: Options, consumers: Sequence[Consumer]) -> None:
-    """Prints what waits for each."""
+    """Prints the consumers and their backlogs."""
     print_rows(options, consumers, _COLUMNS, consumer_fields)
     if any(each.backlog.keys is None for each in consumers):
         warn(options, UNKNOWN_BACKLOG)
@@ -191,7 +190,7 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
         async with open_client(options, namespace, writes=confirm) as client:
             await work(client)
 
-    with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is its normal end
+    with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is the normal end of --follow
         run(connect_and_work())
 
 

@@ -1,4 +1,4 @@
-"""Verbs that read and write keys."""
+"""Commands that read and write keys."""
 
 from __future__ import annotations
 

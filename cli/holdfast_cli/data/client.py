@@ -29,19 +29,19 @@ LEVELS = [level.name.lower() for level in Level]
 
 
 class Freshness(NamedTuple):
-    """How fresh a read must be. Without a level and a bound: LINEARIZABLE, or SESSION with --session."""
+    """How fresh a read must be. The default is LINEARIZABLE, or SESSION with --session."""
 
     level: Level | None = None
     bound_ms: int | None = None
     or_linearizable: bool = False
 
     def arguments(self) -> dict[str, Any]:
-        """Keyword arguments for the client's methods."""
+        """Returns the keyword arguments for the client's read methods."""
         return {"level": self.level, "bound_ms": self.bound_ms, "or_linearizable": self.or_linearizable}
 
 
 def client_options(function: Function) -> Function:
-    """--namespace, --session, and the options of every command that connects to a cluster."""
+    """Adds --namespace, --session and the `cluster_options` to a command."""
     function = click.option(
         "--session", "session_file", type=StateFile(),
         help="Keep a session token in this file, for read-your-writes: reads then see everything that"
@@ -51,7 +51,7 @@ def client_options(function: Function) -> Function:
 
 
 def freshness_options(function: Function) -> Function:
-    """--level, --bound, --or-linearizable."""
+    """Adds --level, --bound and --or-linearizable to a command."""
     function = click.option(
         "--or-linearizable", is_flag=True,
         help="With --bound: fall back to a linearizable read when no replica is fresh enough.",
@@ -66,7 +66,7 @@ def freshness_options(function: Function) -> Function:
 
 
 def parse_freshness(level: str | None, bound_ms: int | None, or_linearizable: bool) -> Freshness:
-    """Combines the three options. Raises click.UsageError when they contradict each other."""
+    """Combines the freshness options, or raises click.UsageError if they contradict each other."""
     chosen = Level[level.upper()] if level is not None else None
     if chosen is Level.BOUNDED and bound_ms is None:
         raise click.UsageError("--level bounded needs --bound, such as --bound 500ms")
@@ -86,13 +86,12 @@ async def open_client(
     writes: bool = True,
     follows: bool = False,
 ) -> AsyncIterator[Client]:
-    """Connects a client. Loads the session from its file before, and saves it after.
+    """Connects a client, loading its session from `session_file` and saving it afterwards.
 
-    writes: all endpoints must lead to the same cluster.
-    follows: the command continues in a cluster that replaces its own, as a watch does. Otherwise all its
-        calls go to one cluster.
+    With `writes`, all endpoints must lead to the same cluster. With `follows`, the command continues in a
+    cluster that replaces the original one, as a watch does. Otherwise all its calls go to one cluster.
     """
-    from holdfast._admin.clients import cluster_of, is_fake, pinned, staying  # it loads the SDK
+    from holdfast._admin.clients import cluster_of, is_fake, pinned, staying  # loads the SDK
 
     token = read_state(session_file) if session_file is not None else None
     level = Level.LINEARIZABLE if session_file is None else Level.SESSION
@@ -116,7 +115,7 @@ async def open_client(
         try:
             yield client
         except BaseException:
-            # After a failure too: the session has seen what was read before it.
+            # Save the session after a failure too, because it includes what was read until then.
             with suppress(CommandError, HoldfastError):
                 _save_session(session_file, client)
             raise
@@ -140,7 +139,7 @@ def _save_session(file: Path | None, client: Client) -> None:
 
 
 def wait_option(function: Function) -> Function:
-    """--wait."""
+    """Adds the --wait option, which waits for write-behind."""
     text = (
         "Wait until write-behind has stored the change in the database. Exit code 1 means that the change is"
         " in the cluster, but not in the database."
@@ -149,7 +148,10 @@ def wait_option(function: Function) -> Function:
 
 
 async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> None:
-    """For --wait. Raises CommandError, because the error of the call would claim that nothing was changed."""
+    """Waits until write-behind has stored a change in the database.
+
+    A failure is raised as CommandError, because the call's own error would claim that nothing was changed.
+    """
     try:
         await client.changes.wait(key, revision)
     except HoldfastError as problem:
@@ -162,7 +164,10 @@ def ask_cluster(
     options: Options, namespace: str, session_file: Path | None,
     ask: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,
 ) -> Answer:  # fmt: skip
-    """Connects a client, runs `ask` with it and returns its answer. writes: see `run`."""
+    """Connects a client, runs `ask` with it, and returns the result.
+
+    `writes` says whether the call may change data.
+    """
 
     async def work() -> Answer:
         async with open_client(options, namespace, session_file, writes=writes) as client:

@@ -41,7 +41,6 @@ $ holdfast del -n staging --prefix "" --paged --confirm staging
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "del", EXAMPLES)(delete)
 
 

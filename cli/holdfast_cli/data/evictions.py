@@ -13,12 +13,12 @@ from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.output import count_text
 
-# (group, node) -> keys evicted since the node started.
+# Maps (group, node) to the number of keys evicted since the node started.
 Counters = dict[tuple[int, int], int]
 
 
 async def eviction_counters(options: Options, client: Client) -> Counters | None:
-    """The counters of the replicas of a client's namespace. None: the cluster did not report them."""
+    """Fetches the eviction counters of the client's namespace, or None if they are unavailable."""
     if is_fake(client):
         return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
     with suppress(HoldfastError, CommandError):
@@ -33,7 +33,7 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
 
 
 def evicted_between(before: Counters | None, after: Counters | None) -> int | None:
-    """The keys that were evicted since the start, by any writes. None: not known.
+    """Returns how many keys any writes evicted between two readings, or None if unknown.
 
     All replicas of a shard evict the same keys, so the greatest difference counts. A node that restarted
     counts from 0, and a shard that was split or moved has new replicas.
@@ -49,7 +49,7 @@ def evicted_between(before: Counters | None, after: Counters | None) -> int | No
 
 
 def text_of(evicted: int) -> str:
-    """Warns the user of evictions."""
+    """Returns the warning that tells the user about evictions."""
     return (
         f"the cluster evicted {count_text(evicted, 'key')} during this command, because the namespace is"
         " full: see holdfast namespace list, and holdfast namespace set --max-bytes, --max-keys or --budget"

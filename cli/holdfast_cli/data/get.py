@@ -47,7 +47,6 @@ $ holdfast get device/17/brightness --session ./session
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "get", EXAMPLES)(get)
 
 
@@ -103,7 +102,10 @@ def _fields(key: bytes, reading: Reading) -> dict[str, Any]:
 
 
 def _write_value(value: bytes, *, raw: bool, is_alone: bool) -> None:
-    """is_alone: no other command writes to the same stdout."""
+    """Writes a value to stdout, as base64 if its bytes could disturb a terminal.
+
+    `is_alone` says that no other command writes to the same stdout.
+    """
     if sys.stdout.isatty() and not raw and steers_terminal(value):
         click.echo(bytes_text(value))
         note("the value has control characters or is not text; --raw writes its bytes")
@@ -112,7 +114,10 @@ def _write_value(value: bytes, *, raw: bool, is_alone: bool) -> None:
 
 
 def _is_new_file(output: IO[str]) -> bool:
-    """Whether the output goes to a file by `> FILE`. What `>> FILE` collects stays in lines."""
+    """Returns whether the output is redirected with `> FILE`.
+
+    `>> FILE` does not count, so that appended values stay on separate lines.
+    """
     if sys.platform == "win32":
         return False
     from fcntl import F_GETFL, fcntl

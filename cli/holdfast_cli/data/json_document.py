@@ -16,7 +16,7 @@ from holdfast_cli.files.problems import cause_of
 from holdfast_cli.files.rows import Number
 
 Path = tuple[str | int, ...]
-"""Names of fields and positions in lists, from the document to a value."""
+"""The field names and list indexes that lead from the root of a document to a value."""
 
 LEVELS_MAX = 100
 
@@ -26,11 +26,11 @@ _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|[{}\[\],:]|[^\s{}\[\],:"]+')
 
 
 class JsonError(ValueError):
-    """The text is not JSON. The message names the place."""
+    """The text is not valid JSON. The message gives the position of the mistake."""
 
 
 def read_json(text: str) -> Any:
-    """The value of a document. Raises JsonError."""
+    """Parses a JSON document, or raises JsonError."""
     if not text.strip():
         raise JsonError("it is empty")
     try:
@@ -46,7 +46,10 @@ def read_json(text: str) -> Any:
 
 
 def place_of(text: str, path: Path) -> str:
-    """The line and column of a value, or of what should contain it. The text is a valid document."""
+    """Returns the line and column of the value at `path`, or of its closest existing parent.
+
+    `text` must be a valid document.
+    """
     starts = dict(_values(text))
     while path not in starts:
         path = path[:-1]
@@ -54,7 +57,7 @@ def place_of(text: str, path: Path) -> str:
 
 
 def path_text(path: Path) -> str:
-    """A path for a person, such as then[0].put.ttl."""
+    """Formats a path for display, such as then[0].put.ttl."""
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
 
 

@@ -52,7 +52,6 @@ $ holdfast touch device/17/override --ttl 10m
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     verb(root, "put", _PUT)(put)
     verb(root, "cas", _CAS)(compare_and_set)
     verb(root, "incr", _INCR)(increment)

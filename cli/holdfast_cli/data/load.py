@@ -62,16 +62,15 @@ ROWS_SHOWN: Final = 10
 
 
 class _FileOrUrl(click.File):
-    """An open file, or the URL of a Redis as text."""
+    """A parameter type that accepts a file or a Redis URL."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Passes a URL on. click calls it."""
+        """Returns a URL unchanged, and opens anything else as a file."""
         is_url = isinstance(value, str) and urls.BEGINS.match(value)
         return value if is_url else super().convert(value, param, ctx)
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "load", EXAMPLES)(load)
 
 
@@ -120,7 +119,7 @@ def load(
         elif match is not None:
             raise click.UsageError("--match is for a running Redis: give redis://HOST:PORT in place of FILE")
         else:
-            # Read without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
+            # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: BinaryIO = getattr(source, "raw", source)
             file, total = open_file(raw, Asked(**asked), remarks.add), size_of(raw)
         if dry_run:
@@ -136,7 +135,7 @@ def load(
 
 
 def _open_server(url: str, asked: Asked, match: str | None, remarks: Problems) -> tuple[OpenFile, int | None]:
-    """The rows of a running Redis, and the number of its keys."""
+    """Connects to a running Redis, and returns its rows and its number of keys."""
     if asked != Asked(redis_db=asked.redis_db):
         raise click.UsageError("--format and the other options for files do not apply to a running Redis")
     address = urls.parse(url, asked.redis_db)

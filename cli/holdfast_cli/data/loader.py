@@ -34,9 +34,10 @@ class LoadStoppedError(Exception):
 
 
 class Loader:
-    """Writes rows and counts them by outcome: loaded, refused, unknown, bad (cannot be read), expired.
+    """Writes rows and counts them by outcome: loaded, refused, unknown, bad (unreadable), expired.
 
-    evicted: the keys of the namespace that the cluster evicted during the load. None: not known.
+    Attributes:
+        evicted: How many of the namespace's keys the cluster evicted during the load, or None if unknown.
     """
 
     def __init__(self, progress: LoadProgress, problems: Problems) -> None:
@@ -64,7 +65,7 @@ class Loader:
             raise stopped
 
     async def _write_all(self, client: Client, file: OpenFile) -> None:
-        """Of two rows with the same key, the later one takes effect last."""
+        """Writes all rows in concurrent batches, preserving the order of rows with the same key."""
         running: deque[tuple[asyncio.Task[None], set[bytes]]] = deque()
         unreadable: Exception | None = None
         showing = asyncio.create_task(self._show_progress())
@@ -90,7 +91,7 @@ class Loader:
             raise unreadable
 
     def _readable(self, batch: Batch) -> dict[bytes, Row]:
-        """The rows to write: the last one of each key."""
+        """Reports a batch's unreadable rows, and returns the last readable row for each key."""
         rows: dict[bytes, Row] = {}
         for row in batch:
             if isinstance(row, BadRow):
@@ -118,7 +119,7 @@ class Loader:
                 self._count(row, outcome)
 
     async def _show_progress(self) -> None:
-        """Also while no row arrives, as when few keys of Redis match a pattern."""
+        """Updates the progress even while no rows arrive, as when few Redis keys match a pattern."""
         while True:
             await asyncio.sleep(_SHOW_S)
             self._progress.show(self.counts["loaded"])
@@ -136,7 +137,7 @@ class Loader:
             raise LoadStoppedError(explain(outcome))
 
     def exit_code(self) -> int:
-        """The exit code of the most serious outcome."""
+        """Returns the exit code of the most serious outcome."""
         for outcome, code in (("unknown", EXIT_UNKNOWN), ("refused", EXIT_REFUSED), ("bad", EXIT_ERROR)):
             if self.counts[outcome]:
                 return code

@@ -1,4 +1,4 @@
-"""What several data commands share: the arguments for a value, its TTL and conditions, and hints."""
+"""Options and hints that several data commands share, for values, TTLs and conditions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PREVIOUS = click.option("--previous", is_flag=True, help="Also print the previou
 
 
 def value_arguments(function: Function) -> Function:
-    """VALUE or --file."""
+    """Adds the VALUE argument and the --file option to a command."""
     function = click.option(
         "--file", "file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
         help="Read the value from a file (- reads stdin), and store it byte for byte.",
@@ -35,7 +35,7 @@ def value_arguments(function: Function) -> Function:
 
 
 def value_of(value: str | None, file: Path | None) -> bytes:
-    """The value from VALUE or --file. Raises click.UsageError."""
+    """Returns the value from VALUE or --file. Raises click.UsageError unless exactly one is given."""
     if value is None and file is None:
         raise click.UsageError("give a VALUE, or a file with --file FILE (--file -: stdin)")
     if value is not None and file is not None:
@@ -67,6 +67,6 @@ def note_previous(previous: bytes | None) -> None:
 
 
 def note_pattern(prefix: str) -> None:
-    """Explains why a prefix such as `device/*`, which is no pattern, finds nothing."""
+    """Prints a hint if a prefix such as `device/*` looks as if it was meant as a pattern."""
     if prefix.endswith("*"):
         note(f"{prefix} is a prefix, not a pattern: leave out the * to find the keys that start with it")

@@ -29,14 +29,14 @@ $ holdfast sample-settings --devices 50000 --seed 7 > fleet.jsonl
 
 
 class Row(NamedTuple):
-    """One setting. ttl: in seconds; None: it does not expire."""
+    """One setting of a device. `ttl` is in seconds, or None if the setting does not expire."""
 
     key: str
     value: str
     ttl: int | None
 
 
-# model -> percentage of the fleet, firmware versions in use
+# Maps each model to its percentage of the fleet and its firmware versions.
 MODELS: dict[str, tuple[int, tuple[str, ...]]] = {
     "thermostat": (40, ("4.2.1", "4.2.3", "4.3.0")),
     "lock": (20, ("2.0.7", "2.1.0")),
@@ -55,7 +55,7 @@ ZONES = (
 
 
 def settings_of_fleet(devices: int, seed: int) -> Iterator[Row]:
-    """The settings of all devices, device by device."""
+    """Generates the settings of a fleet, device by device."""
     rng = random.Random(seed)
     names = list(MODELS)
     shares = [MODELS[name][0] for name in names]
@@ -66,7 +66,7 @@ def settings_of_fleet(devices: int, seed: int) -> Iterator[Row]:
 
 
 def settings_of_device(device: str, model: str, rng: random.Random) -> Iterator[Row]:
-    """The settings of one device: configuration, firmware, network, and sometimes a temporary override."""
+    """Generates one device's configuration, firmware and network settings, and any overrides."""
     versions = MODELS[model][1]
     yield _row(device, "config", _CONFIGS[model](rng))
     yield _row(
@@ -122,7 +122,6 @@ _CONFIGS = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "sample-settings", EXAMPLES)(sample_settings)
 
 

@@ -49,7 +49,6 @@ PAGE_KEYS = 1000
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "scan", EXAMPLES)(scan)
 
 

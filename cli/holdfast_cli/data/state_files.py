@@ -25,25 +25,27 @@ SAVE_INTERVAL_S = 1.0
 
 
 class StateFile(click.Path):
-    """The path of such a file. An empty one is refused."""
+    """A parameter type for the path of a state file, which rejects an empty path."""
 
     def __init__(self) -> None:
         super().__init__(path_type=Path, dir_okay=False)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Called by click."""
         if value == "":
             self.fail("it is empty: is a shell variable not set?", param, ctx)
         return super().convert(value, param, ctx)
 
 
 def read_state(file: Path) -> bytes | None:
-    """The content of a file. None: there is no file yet. Raises CommandError."""
+    """Returns the contents of a state file, or None if it does not exist yet.
+
+    Raises CommandError if the file cannot be read, is too large, or has no folder.
+    """
     try:
         with file.open("rb") as opened:
             content = opened.read(BYTES_MAX + 1)
     except FileNotFoundError:
-        if not file.parent.is_dir():  # before the command does anything, not when it stores its state
+        if not file.parent.is_dir():  # fail now, not after the command has done its work
             raise CommandError(f"cannot write {file}: there is no folder {file.parent}") from None
         return None
     except OSError as problem:
@@ -54,7 +56,7 @@ def read_state(file: Path) -> bytes | None:
 
 
 def write_state(file: Path, content: bytes) -> None:
-    """Replaces the content of a file. Raises CommandError."""
+    """Replaces the contents of a state file atomically, or raises CommandError."""
     new = file.with_name(f"{file.name}.{os.getpid()}.new")
     try:
         new.write_bytes(content)
@@ -67,7 +69,7 @@ def write_state(file: Path, content: bytes) -> None:
 
 @contextmanager
 def exclusively(file: Path) -> Iterator[None]:
-    """Lets other commands that change files in the same folder wait. On Windows they do not."""
+    """Locks the file's folder against other commands, except on Windows."""
     if sys.platform == "win32":
         yield
         return

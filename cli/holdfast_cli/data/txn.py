@@ -32,7 +32,6 @@ $ holdfast txn swap.json
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "txn", EXAMPLES)(txn)
 
 
@@ -78,7 +77,7 @@ def txn(
 
 
 def _read(spec: BinaryIO) -> Transaction:
-    """Reads the file. Raises click.UsageError, which names the line of a mistake."""
+    """Reads a transaction from a file, or raises click.UsageError with the line of the mistake."""
     name = str(getattr(spec, "name", "<stdin>")).strip("<>")
     try:
         text = read_text(spec)

@@ -1,7 +1,7 @@
-"""The JSON form of a transaction: lists of compares and steps, with the fields that `txn` documents.
+"""Converts transactions to and from the JSON format that `holdfast txn` documents.
 
 Keys and values are text, base64:..., or key_b64 and value_b64 as other commands print them. A value that is
-no text is stored as JSON, as `holdfast load` does. A field that is null counts as left out.
+not a string is stored as JSON, as in `holdfast load`. A null field counts as absent.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def _ttl_ms(value: Any) -> int | None:
     return ttl_ms_of(str(_whole(value)))
 
 
-# Field -> the argument of `Step` or `Compare`, and how its value is converted.
+# Maps each field to its argument of `Step` or `Compare`, and to the function that converts its value.
 _FIELDS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "key": ("key", _text),
     "key_b64": ("key", _base64),
@@ -133,7 +133,7 @@ _STEPS = {
 
 
 def parse(document: Any) -> Transaction:
-    """Converts a document of `read_json`. Raises SpecError."""
+    """Converts a document from `read_json` to a transaction, or raises SpecError."""
     parts = Transaction._fields
     if not isinstance(document, dict):
         raise SpecError((), f"must be an object with {', '.join(parts)}, not {_shown(document)}")
@@ -213,7 +213,7 @@ def _checked(path: Path, make: Callable[..., Made], **arguments: Any) -> Made:
 
 
 def describe(transaction: Transaction) -> dict[str, Any]:
-    """The document of a transaction, which `parse` reads again."""
+    """Converts a transaction to a document that `parse` can read back."""
     compares = [
         {**_bytes("key", compare.key), "revision": compare.revision_is}
         if compare.revision_is is not None
@@ -238,7 +238,7 @@ def _described(step: Step) -> dict[str, Any]:
 
 
 def _bytes(name: str, data: bytes) -> dict[str, Any]:
-    """As text if `parse` reads the same bytes from it."""
+    """Encodes bytes as a text field if `parse` would read them back unchanged, or else as base64."""
     if data.startswith(BASE64.encode()):
         return {f"{name}_b64": base64.b64encode(data).decode()}
     return bytes_field(name, data)

@@ -43,7 +43,6 @@ $ holdfast watch device/ --resume ./watch-point
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "watch", EXAMPLES)(watch)
 
 
@@ -93,7 +92,7 @@ def watch(
             note(f"watching {bytes_text(parse_bytes(prefix)) if prefix else 'all keys'} ...")
 
             def save(file: Path, reached: tuple[WatchPoint, ...]) -> None:
-                if changes.parts or not points:  # otherwise it has not begun, and the file stays
+                if changes.parts or not points:  # keep the file if the watch has not begun
                     has_gap = bool(snapshot or reached) and len(reached) < len(changes.parts)
                     write_points(file, reached, keys, has_gap=has_gap)
 
@@ -109,7 +108,8 @@ async def _print_changes(options: Options, changes: Watch, with_previous: bool, 
     try:
         async for change in changes:
             _print_change(options, change, with_previous)
-            is_end = isinstance(change, Mark) and change.kind is MarkKind.CAUGHT_UP  # of one shard's snapshot
+            # for one shard's snapshot
+            is_end = isinstance(change, Mark) and change.kind is MarkKind.CAUGHT_UP
             if is_end and not options.is_json and len(changes.points) == len(changes.parts):
                 note("end of the snapshot; changes follow")
             seen += isinstance(change, Event)
@@ -151,8 +151,9 @@ def _print_change(options: Options, change: Event | Mark, with_previous: bool) -
 
 
 def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[WatchPoint, ...]:
-    """Reads the position of an earlier watch of the same keys. Empty if there is no file. Raises
-    CommandError.
+    """Reads the position of an earlier watch of the same keys, or nothing if there is no file.
+
+    Raises CommandError if the watch cannot resume from the file.
     """
     content = read_state(file)
     if content is None:
@@ -186,7 +187,10 @@ def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[Wa
 
 
 def write_points(file: Path, points: Iterable[WatchPoint], keys: str, *, has_gap: bool = False) -> None:
-    """Stores the position of a watch of `keys`. has_gap: a shard has no point. Raises CommandError."""
+    """Saves the position of a watch of `keys`, or raises CommandError.
+
+    `has_gap` says that some shard has no point yet.
+    """
     document = {
         "keys": keys,
         **({"has_gap": True} if has_gap else {}),

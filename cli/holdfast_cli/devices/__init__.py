@@ -1,4 +1,4 @@
-"""`holdfast device ...`."""
+"""The `holdfast device` commands, which show, change, import and export device documents."""
 
 from __future__ import annotations
 

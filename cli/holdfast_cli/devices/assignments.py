@@ -1,4 +1,4 @@
-"""Turns PATH=VALUE and files into patches. Raises click.UsageError."""
+"""Turns PATH=VALUE arguments and files into patches. Invalid input raises click.UsageError."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ _LIKE_JSON = re.compile(
 
 
 def path_of(text: str) -> patches.Path:
-    """A JSON Pointer, whose first slash may be left out."""
+    """Parses a JSON Pointer whose leading slash may be left out."""
     if not text:
         raise click.UsageError("a path is empty: write it as mode or net/mtu")
     return patches.path_of("/" + text.removeprefix("/"))
 
 
 def are_assignments(words: tuple[str, ...]) -> bool:
-    """Whether these are PATH=VALUE..., and not one JSON text."""
+    """Returns whether the words are PATH=VALUE pairs rather than a single JSON text."""
     return len(words) != 1 or not re.match(r"\s*(\{|\[\s*\{)", words[0])
 
 
 def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches.Json | None:
-    """Of PATH=VALUE..., one JSON object, or a file. None: nothing is given."""
+    """Builds a patch from PATH=VALUE pairs, a JSON object or a file, or None if none is given."""
     if file is not None:
         if words:
             raise click.UsageError("give PATH=VALUE or --file, not both")
@@ -64,7 +64,7 @@ def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
             raise click.UsageError(
                 f"{path!r}: an array is set as a whole. If this is an object, give it as JSON"
             )
-        if text == "null" and len(path_of(path)) > 1:  # as a patch, it would put objects above it
+        if text == "null" and len(path_of(path)) > 1:  # this patch would create the parent objects
             raise click.UsageError(
                 f"{path!r}: delete an inner field with `holdfast device unset` (in a rollout: --unset),"
                 " or give the patch as JSON"
@@ -76,7 +76,7 @@ def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
 
 
 def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
-    """The patch in what `show` or `sync` has printed with -o json."""
+    """Extracts the patch if the document is the JSON output of `device show` or `device sync`."""
     if found.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
         inner = found[section]
         if found.get("labels") and section == "desired":
@@ -112,7 +112,11 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
 
 
 def labels_of(pairs: tuple[tuple[str, str], ...], way_out: str) -> dict[str, str]:
-    """way_out: how to give a value that looks like several labels. Empty: such a value is taken as it is."""
+    """Converts --label pairs to a dict, and checks them for likely mistakes.
+
+    `way_out` tells the user how to give a value that looks like several labels. If it is empty, such a value
+    is accepted as it is.
+    """
     advice = "give each label once, with its own --label"
     if len(dict(pairs)) < len(set(pairs)):
         raise click.UsageError(advice)
@@ -125,12 +129,12 @@ def labels_of(pairs: tuple[tuple[str, str], ...], way_out: str) -> dict[str, str
 
 
 def is_like_several(value: str) -> bool:
-    """Whether a label's value may be meant as a list of labels, as in site=oslo,floor=2."""
+    """Returns whether a label's value looks like a list of labels, as in site=oslo,floor=2."""
     return bool(re.search(",[^,]+=", value))
 
 
 def of_file(file: Path, section: str) -> patches.Json:
-    """The JSON object in a file; -: stdin."""
+    """Reads a JSON object from a file, or from stdin if the file is `-`."""
     try:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20)
         return _document(text, section)
@@ -155,7 +159,7 @@ def _document(text: str, section: str) -> patches.Json:
 
 
 def _other_format(text: str) -> str:
-    """Advice for a text that is not one JSON value."""
+    """Returns advice for text that looks like a format other than a single JSON value."""
     if re.match(r"\s*\{.*\}\s*\n\{", text):
         return ". Give one object; `holdfast device import` reads one device per line"
     if re.match(r"\s*[\w\[<]", text):

@@ -1,4 +1,4 @@
-"""`holdfast device history`: its rows, from calls that nodes of earlier releases answer too."""
+"""Builds the rows of `holdfast device history` from calls that older nodes also support."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from holdfast_cli.output import Fields
 
 
 def rows(device: str, kept: Fields, current: Device | None) -> list[Fields]:
-    """A row for each changed field, newest first. kept: the answer of Cache.History."""
+    """Returns a row for each changed field, newest first. `kept` is the Cache.History response."""
     sections: dict[str, Any] = {name: getattr(current, name) for name in SECTIONS} if current else {}
     stamped = {name: (section, section.stamps) for name, section in sections.items()}
     return [row for each in history.rows(device, [*map(_write, kept["changes"])], stamped) for row in each]
 
 
 def made_by(row: Fields) -> str:
-    """The user and the rollout, as far as they are known."""
+    """Describes the user and the rollout that made a change, as far as they are known."""
     name = row.get("rollout")
     rollout = name and f"(rollout {patches.printable(name)}{', taken back' * row['taken_back']})"
     return " ".join(filter(None, (row.get("author"), rollout)))

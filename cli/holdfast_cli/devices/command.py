@@ -75,7 +75,6 @@ _EXAMPLES = {
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "device", "Shows and changes device settings.", EXAMPLES)
     for function in (
         show,
@@ -132,7 +131,7 @@ def _existing(found: T | None, device: str, namespace: str) -> T:
 
 
 async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
-    """The document that is about to be patched, and whether the device is known to be new."""
+    """Returns the document that is about to be patched, and whether the device is surely new."""
     found, is_new = None, False
     with suppress(PermissionDeniedError):  # write permission is enough
         found = await devices.get(device)
@@ -143,7 +142,10 @@ async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Devi
 
 
 def _done(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
-    """Prints what an update has done. is_new: for an answer that does not show it."""
+    """Prints the result of an update.
+
+    `is_new` is used if the response does not say whether the device was created.
+    """
     created = done.created or (is_new and done.changed is None)
     if created:
         note(f"device {device!r} is created")
@@ -169,7 +171,7 @@ def _done(options: Options, device: str, done: Updated, *, is_new: bool = False)
 
 
 def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]) -> None:
-    """PATH={...} reads as if it set the object, so this names the fields that stay."""
+    """Lists the fields that a merge keeps, because PATH={...} looks as if it replaced the object."""
     kept = patches.fields(patches.merged(before, patch)).keys() - patches.fields(patch).keys()
     for word in words if assignments.are_assignments(words) else ():
         path = assignments.path_of(word.partition("=")[0])
@@ -331,7 +333,10 @@ def unset(
 
 
 def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches.Json:
-    """The patch. It leaves out missing paths, because it would create the objects above them."""
+    """Builds a patch that deletes the given paths.
+
+    Missing paths are left out, because the patch would create their parent objects.
+    """
     values = getattr(device, section)
     present = {path[:depth] for path in patches.fields(values) for depth in range(1, len(path) + 1)}
     patch: patches.Json = {}
@@ -448,7 +453,7 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
     habits.warn_of_schema(rules or {})
 
     async def work(devices: Devices) -> str:
-        with suppress(ValueError):  # a stored schema that is no JSON can be replaced too
+        with suppress(ValueError):  # a stored schema that is not valid JSON can be replaced too
             if remove and await devices.get_schema() is None:
                 return f"{namespace} has no schema: nothing has changed"
         await devices.set_schema(rules)

@@ -32,7 +32,7 @@ from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, json_line, print_json, remark
 from holdfast_cli.safe_files import replacing
 
-COLUMNS_MAX: Final = 16_384  # of a spreadsheet
+COLUMNS_MAX: Final = 16_384  # the column limit of a spreadsheet
 _NOT_WRITTEN: Final = (
     ".tsv",
     ".xls",
@@ -51,7 +51,7 @@ _NOT_WRITTEN: Final = (
 def export(
     options: Options, namespace: str, file: Path | None, form: str | None, selection: dict[str, Any]
 ) -> None:
-    """Writes the selected devices to a file, or to stdout. Raises CommandError."""
+    """Writes the selected devices to a file or to stdout, and raises CommandError on failure."""
     ending = Path(file.name.lower().removesuffix(".gz")).suffix if file else ""
     if ending in _NOT_WRITTEN:
         raise click.UsageError(
@@ -96,7 +96,7 @@ def export(
 
 @contextmanager
 def _opened(file: Path | None) -> Iterator[IO[str]]:
-    """A file gets its name only when it is complete."""
+    """Opens the file or stdout for text. A regular file gets its name only once it is complete."""
     with ExitStack() as stack:
         binary: Any = sys.stdout.buffer
         if file is not None:
@@ -204,7 +204,7 @@ _JSON_OF: Final[dict[str, Callable[[Device], Json]]] = {
 
 
 async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
-    """The rows wait in a temporary file until all columns are known."""
+    """Writes the devices as CSV, buffering rows in a temporary file until all columns are known."""
     titles: set[str] = set()
     is_ascii, count = True, 0
     with tempfile.TemporaryFile("w+", encoding="utf-8") as rows:
@@ -218,7 +218,7 @@ async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
                 raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")
             rows.write((line := patches.dumps(row)) + "\n")
             is_ascii, count = is_ascii and line.isascii(), count + 1
-        output.write("" if is_ascii else "\ufeff")  # without the mark, Excel would not read it as UTF-8
+        output.write("" if is_ascii else "\ufeff")  # Excel needs the BOM to read the file as UTF-8
         fields = sorted(titles - {"device", "version"})
         writer = csv.DictWriter(output, ["device", "version", *fields, *[MORE] * bool(count)])
         writer.writeheader()
@@ -228,5 +228,8 @@ async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
 
 
 def _title(path: str) -> str:
-    """Without quotes, an import would cut off blanks, and take what follows a colon for the type."""
+    """Returns the column header for a path, quoted if necessary.
+
+    Without quotes, an import would strip spaces and treat whatever follows a colon as the type.
+    """
     return path if path.isprintable() and ":" not in path and not path.endswith(" ") else patches.dumps(path)

@@ -81,7 +81,7 @@ def list_devices(
     if count or count_by:
         _count(options, namespace, selection, count_by, limit)
         return
-    from holdfast._shared.documents.conditions import Condition, value_at  # they load protobuf
+    from holdfast._shared.documents.conditions import Condition, value_at  # loads protobuf
 
     paths = [*dict.fromkeys(Condition(each).path for each in selection["where"])]
     rows, ages_ms, doubts = [], set(), list["Doubt"]()

@@ -1,7 +1,7 @@
-"""Recognizes what other tools would read as a path, a whole document or several devices.
+"""Detects names that other tools would read as a path, a whole document or several devices.
 
-Any text is a legal name, so these are only suspicions. A name that exists is taken as it is. A new one is
-refused if its other reading exists, and otherwise gets a warning. Raises click.UsageError.
+Any text is a legal name, so these checks are heuristics. An existing name is accepted as it is. A new name is
+refused with click.UsageError if its other interpretation exists, and otherwise causes a warning.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from holdfast.devices import Devices
 
 SEARCH_S, MEMBERS_MAX, WARNINGS_MAX = 2.0, 3, 3
-"""How long to look for a device that a pattern matches, and for how many names of a list."""
+"""Limits on the search time for a pattern, the names looked up from a list, and the warnings."""
 
 _LITERAL = "If you mean exactly this name, add --literal"
 _SETTING = re.compile(r"[\w/.\[\]-]+=[^=].*|\s*\{\s*\".*", re.DOTALL)
@@ -42,7 +42,7 @@ _MARKS = (
     {"thingId", "policyId"}, {"thingId", "attributes"}, {"thingId", "features"}, {"deviceId", "etag"},
     {"topic", "path", "headers", "value"},
 )  # fmt: skip
-"""Fields that occur together only at the top of such a document."""
+"""Sets of fields that occur together only at the top level of an Azure or Ditto document."""
 _BOOKKEEPING = ("$metadata", "$version")
 _PARTS = {
     **dict.fromkeys(("labels", "tags", "attributes"), "labels are set with `holdfast device set --label`"),
@@ -51,7 +51,7 @@ _PARTS = {
         "if it is a part of a whole document, give only its settings",
     ),
 }
-"""Objects of such documents whose names a setting may have too."""
+"""Advice for names that may be either a setting or a part of a whole document."""
 KINDS = {
     str: "text", bool: "true or false", int: "a number", float: "a number", list: "an array",
     dict: "an object",
@@ -59,7 +59,7 @@ KINDS = {
 
 
 def quoted(path: patches.Path) -> str:
-    """A path as it is typed in a shell."""
+    """Formats a path the way a user would type it in a shell."""
     text = patches.pointer(path)
     return shlex.quote(patches.printable(text if text.startswith(("/-", "//")) else text[1:]))
 
@@ -70,13 +70,14 @@ def quoted(path: patches.Path) -> str:
 def checked_patch(
     patch: patches.Json, current: patches.Json, *, is_typed: bool, is_argument: bool = False
 ) -> patches.Json:
-    """The patch without the bookkeeping of Azure.
+    """Checks a patch for likely mistakes, and returns it without Azure's metadata fields.
 
     Args:
-        patch: as it was given.
-        current: the section as it is.
-        is_typed: the names come from PATH=VALUE, and not from JSON.
-        is_argument: it does not come from a file. As JSON, it may then name a field `desired` or `reported`.
+        patch: The patch as the user gave it.
+        current: The current contents of the section.
+        is_typed: Whether the names come from PATH=VALUE rather than from JSON.
+        is_argument: Whether the patch is an argument rather than a file. A JSON argument may have a field
+            called `desired` or `reported`.
     """
     new = {name: value for name, value in patch.items() if name not in current and value is not None}
     if not is_typed:
@@ -102,7 +103,7 @@ def checked_patch(
 
 
 def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
-    """Why a field of the patch may not be intended."""
+    """Yields the reasons why a field of the patch may be unintended."""
     known = _known_levels(current, path)
     old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
     if KINDS[type(old)] != KINDS[type(given)]:
@@ -117,7 +118,10 @@ def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> I
 
 
 def warn_of_schema(schema: patches.Json) -> None:
-    """A rule for a field that no device has would silently check nothing."""
+    """Warns if a schema's property name looks like a section or a path.
+
+    A rule for a field that no device has would silently check nothing.
+    """
     names = schema.get("properties")
     for name in names if isinstance(names, dict) else ():
         if name in ("desired", "reported") or "." in name or "/" in name:
@@ -129,7 +133,10 @@ def warn_of_schema(schema: patches.Json) -> None:
 
 
 def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
-    """As `checked_patch`, for many devices. No one document shows the intent, so it refuses more."""
+    """Checks a patch that is meant for many devices, and returns it without Azure's metadata.
+
+    It is stricter than `checked_patch`, because there is no single document that shows what the user intends.
+    """
     for path, value in patches.fields(patch).items() if is_typed else ():
         _refuse_habit(path, {})
         if path[0] == "labels" and len(path) > 1:
@@ -147,7 +154,7 @@ def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
 
 
 def check_missing(path: patches.Path, current: patches.Json) -> None:
-    """For a path that is to be deleted, but is not in the section."""
+    """Raises click.UsageError if a missing path to delete looks like a misspelt existing one."""
     advice = _right_spelling(path, current, may_be_new=False)
     beside = patches.at(dict(current), path[:-1])
     start = re.split(r"[=,*]", path[-1])[0]
@@ -158,7 +165,7 @@ def check_missing(path: patches.Path, current: patches.Json) -> None:
 
 
 def _refuse_habit(path: patches.Path, current: patches.Json) -> None:
-    """For a typed path that is to be set."""
+    """Raises click.UsageError if a path to set appears to use another tool's syntax."""
     known, meant = _known_levels(current, path), _other_reading(path)
     if not known and (inner := _within_section(meant)) and inner != meant:
         raise click.UsageError(
@@ -175,7 +182,7 @@ def _refuse_habit(path: patches.Path, current: patches.Json) -> None:
 
 
 def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bool) -> str:
-    """How to write a path that is not in the section, if its other reading leads into it."""
+    """Returns advice for a missing path if another tool's syntax would find it in the section."""
     meant = _other_reading(path)
     meant = meant if _known_levels(current, meant) else _within_section(meant)
     known = _known_levels(current, meant)
@@ -187,7 +194,7 @@ def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bo
 
 
 def _other_reading(path: patches.Path) -> patches.Path:
-    """As jq, JSONPath, HTTPie or Azure's command line would split it."""
+    """Splits a path the way jq, JSONPath, HTTPie or Azure's command line would."""
     names = (name.strip(" +'\"") for part in path for name in re.split(r"[.\[\]:/\\]", part))
     return tuple(name for name in names if name not in ("", "$", "#"))
 
@@ -201,9 +208,9 @@ def _known_levels(values: Any, path: patches.Path) -> int:
 
 
 def _within_section(path: patches.Path) -> patches.Path:
-    """A path without the levels that a whole document has above its settings."""
+    """Strips from a path the levels that a whole document has above its settings."""
     if path[:1] == ("features",) and path[2:3] in (("properties",), ("desiredProperties",)):
-        return (path[1], *path[3:])  # as `device import` stores a thing of Ditto
+        return (path[1], *path[3:])  # this is how `device import` stores a Ditto thing
     return next((path[len(each) :] for each in _WRAPPERS if path[: len(each)] == each), path)
 
 
@@ -227,7 +234,7 @@ def _refuse_document(new: patches.Json) -> None:
 
 
 async def check_new_device(devices: Devices, name: str) -> None:
-    """For the name of a device that has no document."""
+    """Refuses or warns about a new device name that looks like a setting, a pattern or a list."""
     if _SETTING.fullmatch(name):
         raise click.UsageError(f"{name!r} looks like a setting: name the device first. {_LITERAL}")
     if (other := await _meant_device(devices, name)) is not None:
@@ -245,7 +252,7 @@ def is_like_several(name: str) -> bool:
 
 
 async def _meant_device(devices: Devices, name: str) -> str | None:
-    """A device that the name would mean as a list or a pattern."""
+    """Returns an existing device that the name would match as a list or a pattern, if any."""
     with suppress(HoldfastError, TimeoutError):  # the caller may have permission for this name only
         async with asyncio.timeout(SEARCH_S):
             members = [

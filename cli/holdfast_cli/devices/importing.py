@@ -57,7 +57,7 @@ from holdfast_cli.output import count_text, print_json, print_table
 CALLS_IN_FLIGHT: Final = 256
 BYTES_IN_FLIGHT: Final = 2 << 20
 PATIENCE_S: Final = 30.0
-"""The time limit of a call unless the user gives one: an import outlasts an election or a busy node."""
+"""The default timeout of a call, long enough to outlast an election or a busy node."""
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
 REMARKS_MAX: Final = 100
@@ -94,7 +94,7 @@ class Import:
         self._compared = 0
 
     def run(self, paths: Sequence[str], encoding: str | None, table: TableOptions) -> None:
-        """Raises CommandError."""
+        """Validates the files, imports the devices and prints a summary, or raises CommandError."""
         began = time.monotonic()
         self._sources = Sources(paths, encoding, table, self._remark)
         self._rules = self._schema()
@@ -115,7 +115,10 @@ class Import:
         self._first_places.setdefault(text, self._sources.place)
 
     def _schema(self) -> str:
-        """Comes first, so that a wrong namespace does not cost the reading of a large export."""
+        """Fetches the namespace's schema as JSON text, or an empty string if there is none.
+
+        This runs first, so that a wrong namespace is reported before a large export is read.
+        """
         try:
             rules = ask_cluster(
                 self._options, self._namespace, None, lambda client: client.devices.get_schema()
@@ -182,7 +185,10 @@ class Import:
             )
 
     def _check_texts(self) -> None:
-        """A cell does not say whether 1234 is text, so only JSON or an option may change a field's type."""
+        """Reports fields that would change from text to a number or boolean.
+
+        A table cell does not say whether 1234 is text, so only JSON or an option may change a field's type.
+        """
         for number, (path, count) in enumerate(self._deletions.texts.most_common()):
             change = f"{path} changes from text to a number or boolean on {count_text(count, 'device')}"
             if column := self._sources.guessed.get(path):
@@ -237,13 +243,16 @@ class Import:
         )
 
     async def _try(self, client: Client, outer_names: set[str]) -> None:
-        """Permission for a prefix that covers the outer names covers all, so no import stops midway."""
+        """Dry-runs an import of the lowest and highest device names, to check permissions up front.
+
+        A prefix that covers these names covers all the others, so the import will not be refused midway.
+        """
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
                 await call_devices(client, request, self._timeout_s)
             except HoldfastError as problem:
-                # From an earlier release, or from a node beside one.
+                # The error comes from a node of an earlier release, or from a node in a cluster that has one.
                 if isinstance(problem, MethodNotSupportedError) or problem.field == "document":
                     raise checks.unfinished_upgrade("device import") from None
                 raise
@@ -260,7 +269,7 @@ class Import:
         return _OUTCOMES[(await call_devices(client, request, self._timeout_s)).result]
 
     async def _merge_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
-        """Begins again if another writer comes between its read and its write."""
+        """Merges one device, retrying if another writer changes it between the read and the write."""
         for _ in range(MERGE_ATTEMPTS - 1):
             with suppress(ConditionFailedError):
                 return await self._merge_once(client, request)
@@ -303,7 +312,10 @@ class Import:
             return run(send())
 
     async def _send(self, client: Client, staging: Staging, work: _Work) -> _Failures:
-        """Works until the first failure, and waits for the calls in flight. Returns the failures."""
+        """Runs `work` for the staged devices concurrently, and returns the failures.
+
+        After the first failure it starts no more calls, but waits for the calls in flight.
+        """
         failures: _Failures = []
         has_ended = asyncio.Event()
         calls = size = 0
@@ -376,7 +388,10 @@ def _some(names: list[str], count: int) -> str:
 
 
 def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
-    """mistakes: place and text. Each text is shown once, so that a wrong column hides no other mistake."""
+    """Formats (location, message) pairs as the lines of an error message.
+
+    Each message is shown once, so that a wrong column does not hide other mistakes.
+    """
     places: dict[str, list[str]] = {}
     for place, text in mistakes:
         places.setdefault(text, []).append(place)

@@ -17,7 +17,7 @@ from holdfast_cli.parameters import LABEL, SECONDS
 
 
 def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
-    from holdfast._shared.documents.conditions import Condition  # it loads protobuf
+    from holdfast._shared.documents.conditions import Condition  # loads protobuf
 
     for text in texts:
         try:
@@ -58,7 +58,10 @@ _OPTIONS = (
 
 
 def selection_options(function: Any) -> Any:
-    """Gives the command `selection`: keyword arguments for `Devices.list` and `selection_of`."""
+    """Adds the options that select devices, and passes them to the command as `selection`.
+
+    `selection` holds keyword arguments for `Devices.list` and `selection_of`.
+    """
 
     @functools.wraps(function)
     def command(

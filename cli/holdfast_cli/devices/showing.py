@@ -1,4 +1,4 @@
-"""How the commands for devices print values and documents."""
+"""Formats values and documents for the device commands."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def connection_lines(device: Device) -> list[str]:
 
 
 def part(device: Device, root: str) -> Any:
-    """What a path that begins with this name reads."""
+    """Returns the part of a device that a path starting with `root` refers to."""
     return vars(device.connection) if root == "connection" else getattr(device, root)
 
 

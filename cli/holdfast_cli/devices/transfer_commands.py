@@ -43,7 +43,7 @@ def register(group: click.Group) -> None:
 
 
 def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tuple[str, str], ...]) -> Any:
-    """Checks the pairs of a column and what it holds. click calls it."""
+    """Validates the NAME FIELD pairs of --column, as a click callback."""
     for name, target in pairs:
         if not headers.TARGET.fullmatch(target):
             raise click.BadParameter(

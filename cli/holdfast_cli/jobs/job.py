@@ -1,4 +1,4 @@
-"""`holdfast job list|show|pause|resume|delete`: the verbs. managing.py does their work."""
+"""Declares `holdfast job list|show|pause|resume|delete`, which managing.py implements."""
 
 from __future__ import annotations
 
@@ -34,7 +34,6 @@ $ holdfast job delete orders --confirm orders
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     text = (
         "Lists, pauses and deletes the jobs that workers run.\n\n"
         "Each kind of job is created by its own command. You can write NAME as NAMESPACE/NAME."

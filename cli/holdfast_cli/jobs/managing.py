@@ -1,4 +1,4 @@
-"""The work of `holdfast job ...`."""
+"""Implements the `holdfast job` subcommands."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from holdfast_cli.output import (
 )
 
 DRAIN_S: Final = 3.0
-"""How long `delete` lets a running job deliver what waits, before it asks."""
+"""How long `delete` lets a running job deliver its backlog before asking for confirmation."""
 RELEASE_S: Final = 20.0
 
 
@@ -102,7 +102,7 @@ async def show(options: Options, name: str) -> None:
 
 
 def _chosen_settings(job: Job) -> dict[str, Any]:
-    """Write-behind also keeps its own bookkeeping there, which only the JSON shows."""
+    """Returns a job's settings without write-behind's bookkeeping, which only the JSON shows."""
     if job.kind == write_behind.KIND:
         with contextlib.suppress(msgspec.ValidationError):
             return msgspec.convert(job.settings, write_behind.Settings).options
@@ -110,14 +110,14 @@ def _chosen_settings(job: Job) -> dict[str, Any]:
 
 
 def _differences_text(entry: Entry) -> str:
-    """The keys of write-behind whose rows have got something other than their values."""
+    """Describes the write-behind keys whose database rows differ from their values."""
     found = entry.progress.details.get("differences") if entry.progress else None
     keys = found.items() if isinstance(found, dict) else ()
     return ", ".join(f"{key} from its row in column {column}" for key, column in keys)
 
 
 def setting_lines(settings: dict[str, Any]) -> list[tuple[str, str]]:
-    """A label and a text for each setting. Only the first has a label."""
+    """Returns a (label, text) pair for each setting. Only the first pair has a label."""
     return [
         ("" if index else "settings", f"{name} = {json.dumps(value, ensure_ascii=False)}")
         for index, (name, value) in enumerate(settings.items())
@@ -152,7 +152,10 @@ async def resume(options: Options, name: str) -> None:
 
 
 async def delete(options: Options, name: str, confirm: str | None) -> None:
-    """Drops the consumer first: a queue without a job would fill up, and stop writes."""
+    """Deletes a job and its consumer.
+
+    The consumer is dropped first, because a queue without a job would fill up and block writes.
+    """
     async with tracking.open_tracker(options) as tracker:
         entry = await tracker.find(name)
         job = entry.job
@@ -184,7 +187,10 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int | None:
-    """Returns how many changes were discarded, if known. The node decides whether any wait."""
+    """Drops the job's consumer, and returns how many changes were discarded, or None if unknown.
+
+    The node decides whether any changes are still pending.
+    """
     job, clock = entry.job, asyncio.get_running_loop().time
     others = [each.job for each in await jobs.entries(job.namespace) if each.job.name != job.name]
     if not job.consumer or any(other.consumer == job.consumer for other in others):
@@ -208,7 +214,7 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
 
 
 def _ask(job: Job, backlog: Backlog) -> None:
-    """Raises click.UsageError unless a person agrees."""
+    """Asks the user to confirm discarding the backlog, and raises click.UsageError otherwise."""
     count = f" ({_backlog_text(backlog)})" if backlog.unconfirmed else ""
     loss = f"job {job.path} has changes that have not reached its destination{count}"
     if not confirmation.is_interactive():
@@ -230,7 +236,7 @@ def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, An
 
 
 def _progress_text(entry: Entry) -> str:
-    if entry.job.kind == rollouts.KIND and entry.phase == "done":  # even if it has aborted
+    if entry.job.kind == rollouts.KIND and entry.phase == "done":  # an aborted rollout is done too
         return "see `holdfast rollout status`"
     if (progress := entry.progress) is None:
         return ""

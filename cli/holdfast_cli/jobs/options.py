@@ -8,7 +8,7 @@ from holdfast_cli.commands import Function, cluster_options
 
 
 def destination_option(function: Function) -> Function:
-    """--to. Pass its value through `tracking.destination_name`."""
+    """Adds the --to option, whose value must be passed through `tracking.destination_name`."""
     return click.option(
         "--to", "destination", metavar="DESTINATION", default="default", show_default=True,
         help="The name of a destination in the workers' configuration. With `holdfast dev`, you can also"

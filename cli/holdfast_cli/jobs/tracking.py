@@ -29,7 +29,7 @@ _EXIT_CODES: Final[dict[type, int]] = {ObstacleError: EXIT_REFUSED, UnfinishedEr
 
 @asynccontextmanager
 async def open_tracker(options: Options, namespace: str | None = None) -> AsyncIterator[Tracker]:
-    """Connects. A procedure's error is raised as a command's error."""
+    """Connects a `Tracker`, and converts the errors of its procedures to command errors."""
     async with open_client(options, namespace or options.namespace) as client:
         try:
             yield Tracker(client, note, lambda: dev_worker.folder_of(parse_endpoints(options.endpoints)))
@@ -41,9 +41,10 @@ async def open_tracker(options: Options, namespace: str | None = None) -> AsyncI
 
 
 def destination_name(options: Options, given: str, kind: str) -> str:
-    """The name for `Job.destination`, given the value of --to. kind: the type of destination.
+    """Converts the value of --to into a name for `Job.destination`.
 
-    The worker of `holdfast dev` can be given an address. Raises click.ClickException.
+    `kind` is the type of destination. Only the worker of `holdfast dev` can be given an address; for other
+    workers, an address raises click.ClickException.
     """
     if ":" not in given:
         return given
@@ -57,12 +58,12 @@ def destination_name(options: Options, given: str, kind: str) -> str:
 
 
 def print_job(options: Options, entry: Entry, problem: str, text: str) -> None:
-    """Prints the job as JSON, or a sentence that `text` ends."""
+    """Prints the job as JSON, or as a sentence that ends with `text`."""
     print_line(options, fields_of(entry, problem), one_line(f"job {entry.job.path} {text}"))
 
 
 def fields_of(entry: Entry, problem: str) -> dict[str, Any]:
-    """The job as JSON output."""
+    """Returns the JSON fields of a job."""
     # msgspec declares no type for the result, which is a dict.
     return msgspec.to_builtins(entry.job) | {  # type: ignore[no-any-return]
         "phase": entry.phase,

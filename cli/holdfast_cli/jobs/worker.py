@@ -23,7 +23,6 @@ MODULES = ("sqlalchemy", "prometheus_client", "h11", "paho")
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "worker", EXAMPLES)(worker)
 
 

@@ -1,4 +1,4 @@
-"""The verbs of `holdfast mirror`, and their options."""
+"""Declares the `holdfast mirror` subcommands and their options."""
 
 from __future__ import annotations
 
@@ -82,7 +82,6 @@ $ holdfast mirror delete shop --context us
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "mirror", "Mirrors namespaces from a cluster in another region.", EXAMPLES)
     verb(group, "create", _CREATE)(create_mirrors)
     verb(group, "status", _STATUS)(show_status)

@@ -1,4 +1,4 @@
-"""The work of the commands that change mirrors: calls the procedures, and shows how far a copy is."""
+"""Implements the subcommands that change mirrors, and shows the progress of a copy."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ STALLED_S: Final = 30.0
 
 @asynccontextmanager
 async def connected(options: Options) -> AsyncIterator[Clusters]:
-    """A source is named by its context or its endpoints."""
+    """Connects to this cluster, and to source clusters on demand by context name or endpoints."""
     async with tracking.open_tracker(options, DEFAULT_NAMESPACE) as tracker, AsyncExitStack() as stack:
 
         async def connect(name: str) -> Client:
@@ -55,7 +55,7 @@ async def connected(options: Options) -> AsyncIterator[Clusters]:
 
 
 def complete_until(time_ms: int | None) -> Fields:
-    """The JSON fields of the time up to which a mirror has all writes."""
+    """Returns the JSON fields for the time up to which a mirror has all writes."""
     text = time_ms and datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return {
         "complete_until_ms": time_ms or None,
@@ -70,7 +70,10 @@ async def create(
     options: Options, names: tuple[str, ...], source: str, destination: str | None, queue_bytes: int | None,
     fence_after_ms: int | None, folder: Path, *, no_wait: bool, overwrite: bool, reverses: bool = False,
 ) -> None:  # fmt: skip
-    """Raises click.ClickException, HoldfastError."""
+    """Creates or reverses mirrors, and waits for the initial copy unless `no_wait` is set.
+
+    Raises click.ClickException or HoldfastError on failure.
+    """
     saved = dict.fromkeys(names, replaced.NOTHING)
 
     async def save(here: Side, source: Side, consumer: str | None, keys: int) -> None:
@@ -104,7 +107,7 @@ def _destination(options: Options, given: str | None, source: str) -> str:
 
 
 async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
-    """Raises CommandError if the job does not work."""
+    """Waits for a mirror's initial copy, and raises CommandError if its job stops or stalls."""
     name, worked_at = job.namespace, time.monotonic()
     stalled_s = max(STALLED_S, tracker.client.timeout_s)
     with ProgressDisplay(f"copying {name}") as display:
@@ -129,7 +132,7 @@ async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
 
 
 async def delete(options: Options, names: tuple[str, ...], source: str | None, *, force: bool) -> None:
-    """Raises click.ClickException, HoldfastError."""
+    """Deletes mirrors and prints the result, or raises click.ClickException or HoldfastError."""
     async with connected(options) as clusters:
         deleted = await deletion.delete(clusters, names, source, force=force)
     print_result(options, [each._asdict() for each in deleted])
@@ -141,7 +144,10 @@ async def delete(options: Options, names: tuple[str, ...], source: str | None, *
 async def promote(
     options: Options, names: tuple[str, ...], source: str | None, *, planned: bool, force: bool
 ) -> None:
-    """Raises click.ClickException, HoldfastError."""
+    """Promotes mirrors, and prints the time up to which each key range is complete.
+
+    Raises click.ClickException or HoldfastError on failure.
+    """
     async with connected(options) as clusters:
         rows = list(map(_row, await promotion.promote(clusters, names, source, planned=planned, force=force)))
     columns: Columns[Fields] = {

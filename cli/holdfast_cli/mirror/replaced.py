@@ -26,7 +26,10 @@ NOTHING: Final[dict[str, Any]] = {"overwritten": 0, "deleted": 0, "unmirrored": 
 
 
 async def save(here: Side, source: Side, consumer: str | None, keys: int, folder: Path) -> dict[str, Any]:
-    """As `setup.Save`. Returns the counts and the file's name. Raises CommandError, HoldfastError."""
+    """Saves the keys that the copy will replace, and returns their counts and the file's name.
+
+    This implements `setup.Save`. It raises CommandError or HoldfastError on failure.
+    """
     name = here.namespace
     with ProgressDisplay(f"comparing {name}", is_quiet=True) as display:
         counts = await _save(
@@ -46,7 +49,10 @@ async def save(here: Side, source: Side, consumer: str | None, keys: int, folder
 async def _save(
     here: Side, source: Side, consumer: str | None, folder: Path, show: Callable[[int], None]
 ) -> dict[str, Any]:
-    """show: receives how many keys are compared."""
+    """Writes the keys that differ from the source to a new file, and returns their counts.
+
+    `show` is called with the number of keys compared so far.
+    """
     queued = None if consumer is None else await _queued(here, consumer)
     try:
         path, file = _new_file(folder, here.namespace)
@@ -70,7 +76,7 @@ async def _save(
 
 
 async def _queued(here: Side, consumer: str) -> dict[bytes, bool]:
-    """The keys whose last change the mirror has not confirmed, and whether that was a deletion."""
+    """Maps each key whose last change the mirror has not confirmed to whether it was deleted."""
     found: dict[bytes, bool] = {}
     start = b""
     while True:
@@ -123,7 +129,10 @@ class _Comparison:
 
 
 def _new_file(folder: Path, namespace: str) -> tuple[Path, TextIO]:
-    """It never replaces the file of an earlier run, which may be the only one that has some values."""
+    """Creates a file with an unused name for the replaced values.
+
+    It never overwrites the file of an earlier run, which may hold the only copy of some values.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     stem = f"{namespace}-replaced-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     taken = len(list(folder.glob(f"{stem}*")))

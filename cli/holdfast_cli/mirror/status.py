@@ -1,4 +1,7 @@
-"""`holdfast mirror status`. The lag in seconds comes from the nodes, so it also grows without a worker."""
+"""Implements `holdfast mirror status`.
+
+The lag in seconds comes from the nodes, so it keeps growing even without a worker.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _STATES: Final = {
 
 
 async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) -> list[dict[str, Any]]:
-    """A row of JSON output for each namespace. Default: all that have a part in a mirror."""
+    """Returns a status row for each named namespace, or for all that take part in a mirror."""
     async with connected(options) as clusters:
         listed = await clusters.here(options.namespace).admin.list_namespaces(ListNamespacesRequest())
         known = {each.name: each for each in listed.namespaces if each.mirror.role}
@@ -35,7 +38,10 @@ async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) ->
 
 
 async def _critical_finding(clusters: Clusters, name: str) -> str:
-    """Such as that the source has fenced itself. A status lists only a few findings of each kind."""
+    """Returns a namespace's critical finding, if any, such as that the source has fenced itself.
+
+    A status lists only a few findings of each kind, so a generic message may be returned instead.
+    """
     status, critical = (
         await clusters.here(name).admin.get_status(GetStatusRequest()),
         Finding.SEVERITY_CRITICAL,
@@ -69,7 +75,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
             problem = problem or f"it is more than {max_lag_s:g} s behind"
     elif mirror.role == Role.ROLE_PROMOTING:
         problem = f"it refuses writes until `holdfast mirror promote {name}` has ended"
-    elif mirror.role != Role.ROLE_PROMOTED:  # a job is from before this cluster became the source
+    elif mirror.role != Role.ROLE_PROMOTED:  # any job dates from before this cluster became the source
         problem = await _critical_finding(clusters, name) if mirror.role == Role.ROLE_LEASED else ""
     is_following = mirror.role == Role.ROLE_FOLLOWING
     return {

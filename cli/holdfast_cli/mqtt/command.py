@@ -1,4 +1,4 @@
-"""The verb and options of `holdfast mqtt`."""
+"""Declares `holdfast mqtt create` and its options."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ RIGHTS = ("desired", "delete", "named")
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     group = noun(root, "mqtt", "Bridges devices to an MQTT broker, with AWS shadow topics.", EXAMPLES)
     verb(group, "create", EXAMPLES)(create)
 

@@ -1,4 +1,4 @@
-"""The work of `holdfast mqtt create`."""
+"""Implements `holdfast mqtt create`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from holdfast_cli.jobs import tracking
 async def create(
     options: Options, namespace: str, name: str, to: str, prefix: str, allow: list[str], *, replace: bool
 ) -> None:
-    """Raises click.ClickException, HoldfastError."""
+    """Creates the bridge job and prints it, or raises click.ClickException or HoldfastError."""
     try:
         topics = Settings(prefix).topic("DEVICE", "")
     except ValueError as flaw:

@@ -25,14 +25,14 @@ EXAMPLES = """
 $ holdfast namespace advise pages
 """
 
-# A change counts if it is at least this share of the reads, and this share of the misses.
+# A change in the hit ratio is worth advising if it is at least these shares of the reads and of the misses.
 POINTS_MIN: Final = 0.01
 MISSES_MIN: Final = 0.05
 DOUBT: Final = 0.03
-"""A simulation of the present size that is further from the measured ratio gets a warning."""
+"""How far the simulation of the current size may be from the measured ratio without a warning."""
 _OPTIONS: Final = {"budget_bytes": "--budget", "max_bytes": "--max-bytes", "max_keys": "--max-keys"}
 _LEAST: Final = {"budget_bytes": 1 << 20, "max_bytes": 1024, "max_keys": 1}
-"""What a cluster accepts."""
+"""The smallest value of each setting that a cluster accepts."""
 
 
 @click.argument("name")
@@ -76,13 +76,13 @@ def advise(options: Options, name: str) -> None:
 
 
 async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleResponse], list[Fields]]:
-    """The samples of the nodes, and the nodes that gave none."""
+    """Fetches each node's read sample, and also returns the nodes that provided none."""
     samples, unanswered, last_failure = [], [], None
     for node in (await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))).nodes:
         problem = node.problem
         if not problem:
             request = pb.GetReadSampleRequest(name=name, node=node.node)
-            try:  # it is too large for asking several endpoints at once
+            try:  # the sample is too large to request from several endpoints at once
                 samples.append(await admin.at(admin.endpoints[0]).get_read_sample(request))
             except HoldfastError as failure:
                 problem, last_failure = failure.message, failure
@@ -94,10 +94,10 @@ async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleR
 
 
 def _bound(namespace: Namespace) -> tuple[float, str, int]:
-    """The setting that the namespace reaches first: how many bytes it allows, its name and its value."""
+    """Returns the limit that the namespace reaches first, as (bytes allowed, name, value)."""
     limits = namespace.limits
     bound: tuple[float, str, int]
-    if limits.bytes:  # it takes the place of the budget
+    if limits.bytes:  # a byte quota replaces the budget
         bound = limits.bytes, "max_bytes", limits.bytes
     else:
         bound = namespace.budget_bytes * namespace.shards, "budget_bytes", namespace.budget_bytes
@@ -125,7 +125,10 @@ def _print_ratios(found: Prediction, setting: str, size: int) -> None:
 
 
 def advice_of(found: Prediction, setting: str, size: int, used: float | None) -> str:
-    """One sentence. used: the share of its size that the namespace fills, if that is known."""
+    """Returns one sentence of advice on the namespace's size.
+
+    `used` is the fraction of its capacity that the namespace fills, or None if that is unknown.
+    """
     if not found.ratios:
         return (
             f"Too few reads for advice: the sample has {found.sampled_reads} and needs {found.reads_needed},"

@@ -117,7 +117,6 @@ $ holdfast namespace delete fleet --dry-run
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "namespace", "Manages namespaces and their policies.", EXAMPLES)
     verb(group, "list", _LIST)(list_namespaces)
     verb(group, "create", _CREATE)(create)
@@ -128,7 +127,7 @@ def register(root: click.Group) -> None:
 
 
 def namespace_fields(namespace: Namespace) -> Fields:
-    """The JSON fields of a namespace. A null budget is the default budget."""
+    """Returns the JSON fields of a namespace. A null budget means the default budget."""
     return {
         **json_fields(namespace, "name budget_bytes?"),
         "eviction": eviction_name(namespace),
@@ -145,19 +144,19 @@ def namespace_fields(namespace: Namespace) -> Fields:
 
 
 def _is_measured(namespace: Namespace) -> bool:
-    """Nodes of earlier releases report keys, but not their memory."""
+    """Returns whether the memory use is known. Older nodes report keys, but not their memory."""
     return not namespace.uncounted_shards and bool(namespace.memory_bytes or not namespace.keys)
 
 
 def _mirror_texts(namespace: Namespace) -> list[str]:
-    """Its part in a mirror, if it has one."""
+    """Describes the namespace's role in a mirror, or returns an empty list if it has none."""
     words = ("", "following", "being promoted from", "promoted from", "mirrored to", "superseded by")
     mirror = namespace.mirror
     return [f"{words[mirror.role]} {mirror.peer}"] if 0 < mirror.role < len(words) else []
 
 
 def _set_eviction(message: Namespace | SetNamespaceRequest, name: str | None, noevict: bool | None) -> None:
-    """Sets the fields for --eviction and --noevict. The cluster knows the names of its policies."""
+    """Sets the fields for --eviction and --noevict. The cluster validates the policy's name."""
     if name is not None and noevict is not None and noevict != (name == "noevict"):
         raise click.UsageError(f"--eviction {name} contradicts {'--noevict' if noevict else '--evict'}")
     if name == "":
@@ -171,7 +170,7 @@ def _set_eviction(message: Namespace | SetNamespaceRequest, name: str | None, no
 def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
     words = [f"eviction {eviction_name(namespace)}", f"budget {budget}", f"{namespace.replicas} replicas"]
-    if namespace.limits.bytes:  # it takes the place of the budget
+    if namespace.limits.bytes:  # a byte quota replaces the budget
         words.remove(f"budget {budget}")
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
@@ -193,7 +192,7 @@ def list_namespaces(options: Options) -> None:
 
 
 def _at_least(namespace: Namespace, figure: str) -> str | None:
-    """A statistic of its content. `>=`: some shards have no leader that reports theirs."""
+    """Prefixes a statistic with `>=` if some shards are uncounted, or returns None if all are."""
     if namespace.uncounted_shards >= namespace.shards > 0:
         return None
     return f">= {figure}" if namespace.uncounted_shards else figure
@@ -220,7 +219,7 @@ def show(options: Options, name: str) -> None:
         print_json(settings | figures.json_of(found) | {"consumers": list(map(consumer_fields, consumers))})
         return
     rows = {field.replace("_", " "): value for field, value in settings.items()}
-    if namespace.limits.bytes:  # it takes the place of the budget
+    if namespace.limits.bytes:  # a byte quota replaces the budget
         del rows["budget bytes"]
     print_table(("FIELD", "VALUE"), list(rows.items()))
     figures.print_figures(settings | found)
@@ -233,7 +232,7 @@ def _change(
     options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
     text: str, asked: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Changes a namespace. text: the message if the server explains nothing."""
+    """Changes a namespace and prints the result, using `text` if the server gives no explanation."""
     changed = ask(
         options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
     )
@@ -254,7 +253,7 @@ def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | Non
 
 
 SHARD_START_S = 0.03
-"""Added to the default timeout for each new shard: with --noevict, the node waits for all of them."""
+"""The extra default timeout per new shard, because with --noevict the node waits for them all."""
 
 BUDGET = click.option(
     "--budget",
@@ -346,7 +345,7 @@ def create(options: Options, dry_run: bool, **settings: Any) -> None:
 
 
 def parse_creation(arguments: list[str]) -> CreateNamespaceRequest:
-    """Reads a name and settings as `holdfast namespace create` does. Raises click.UsageError."""
+    """Parses the arguments of `holdfast namespace create`, or raises click.UsageError."""
     command = verb(click.Group(), "create", _CREATE)(create)
     settings = [each for each in command.params if each.expose_value and each.name != "dry_run"]
     parser = click.Command("create", params=settings, add_help_option=False)

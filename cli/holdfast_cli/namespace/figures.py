@@ -22,7 +22,11 @@ UNKNOWN: Final = "unknown"
 
 
 async def fetch(admin: Connection, name: str) -> Fields:
-    """As `fields_of`. The settings of a namespace are worth showing without them, so this does not fail."""
+    """Fetches a namespace's stats as JSON fields.
+
+    A failure is reported in the fields instead of being raised, because the settings are worth showing
+    without the stats.
+    """
     try:
         answer = await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))
     except HoldfastError as problem:
@@ -32,7 +36,7 @@ async def fetch(admin: Connection, name: str) -> Fields:
 
 
 def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
-    """The totals, the rates of the last seconds, and the nodes that these lack."""
+    """Sums the nodes' stats into totals and recent rates, and lists the nodes that are missing."""
     total, rates = Sums(), Sums()
     for node in answer.nodes:
         now, earlier = sums_of(node.total), sums_of(node.earlier)
@@ -47,7 +51,7 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
 
 
 def json_of(fields: Fields) -> Fields:
-    """Sums that lack a node move to `partial`, so that no script takes them for namespace totals."""
+    """Moves incomplete sums under `partial`, so that no script mistakes them for totals."""
     if not fields["unanswered"] or fields["total"] is None:
         return fields | {"partial": None}
     unknown = {"watches": None, **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")}}
@@ -77,7 +81,7 @@ def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields
 
 
 def print_figures(fields: Fields) -> None:
-    """Prints two tables. fields: all JSON fields of the command."""
+    """Prints the tables of limits and stats, given all JSON fields of `namespace show`."""
     total, recent = fields["total"], fields["recent"]
     least = ">= " if fields["unanswered"] else ""
     click.echo()
@@ -89,7 +93,7 @@ def print_figures(fields: Fields) -> None:
 
 
 def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:
-    """least: the text before a sum over the nodes."""
+    """Yields a table row for each limit that is set. `least` prefixes the sums over all nodes."""
     recent = fields["recent"]
     rate = recent and recent["reads_per_s"] + recent["writes_per_s"]
     bandwidth = recent and recent["read_bytes_per_s"] + recent["write_bytes_per_s"]
@@ -131,7 +135,7 @@ def _time_text(milliseconds: float | None) -> str | None:
 
 
 def percent_text(ratio: float | None) -> str | None:
-    """A hit ratio for a person."""
+    """Formats a ratio as a percentage."""
     return None if ratio is None else f"{100 * ratio:.1f} %"
 
 

@@ -1,4 +1,4 @@
-"""The settings of namespaces: reading them, their defaults, and the options and texts of limits."""
+"""Fetches namespace settings, fills in their defaults, and parses and formats their limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import Namespace, SetNamespaceRequest
 
-# The field of NamespaceLimits -> its option, the type of that, and its help.
+# Maps each field of NamespaceLimits to its option, the option's type, and its help text.
 _OPTIONS = {
     "bytes": (
         "--max-bytes",
@@ -40,14 +40,14 @@ _OPTIONS = {
 
 
 async def list_all(admin: Connection) -> tuple[list[Namespace], str]:
-    """All namespaces with their settings and sizes, ordered by name, and a warning or nothing."""
+    """Returns all namespaces ordered by name, and a warning that may be empty."""
     answer = await admin.list_namespaces(pb.ListNamespacesRequest())
     found = sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
     return found, answer.warning and f"this is one node's copy, because {answer.warning}"
 
 
 async def find(admin: Connection, name: str) -> tuple[Namespace, str]:
-    """As `list_all`, for one. Raises CommandError if there is none."""
+    """Returns the named namespace and any warning, or raises CommandError if it does not exist."""
     found, warning = await list_all(admin)
     for namespace in found:
         if namespace.name == name:
@@ -65,7 +65,7 @@ def with_defaults(namespace: Namespace) -> Namespace:
 
 
 def eviction_name(namespace: Namespace) -> str:
-    """The name of its eviction policy, or noevict."""
+    """Returns the name of the namespace's eviction policy, or "noevict"."""
     evicts = namespace.eviction == namespace.EVICTION_CLOCK
     return namespace.eviction_policy if evicts and namespace.eviction_policy else word(namespace, "eviction")
 
@@ -78,7 +78,7 @@ def limit_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def set_limits(message: Namespace | SetNamespaceRequest, given: Mapping[str, int | None]) -> list[str]:
-    """Sets the limits that the options of `limit_options` give. Returns the names of those to drop."""
+    """Copies the `limit_options` values into the message, and returns the limits to remove."""
     for field in _OPTIONS:
         if value := given[f"max_{field}"]:
             setattr(message.limits, field, value)
@@ -86,12 +86,12 @@ def set_limits(message: Namespace | SetNamespaceRequest, given: Mapping[str, int
 
 
 def limit_fields(namespace: Namespace) -> dict[str, int | None]:
-    """The JSON fields of the limits. null: no limit."""
+    """Returns the JSON fields of a namespace's limits, with None for a limit that is not set."""
     return {f"max_{field}": getattr(namespace.limits, field) or None for field in _OPTIONS}
 
 
 def limit_texts(namespace: Namespace) -> list[str]:
-    """The limits that are set, in the words of their options: `max-bytes 10.0 GiB`."""
+    """Describes each limit that is set by its option's name, such as `max-bytes 10.0 GiB`."""
     return [
         f"{option.removeprefix('--')} {size_text(value) if kind.name == 'size' else value}"
         for field, (option, kind, _) in _OPTIONS.items()

@@ -1,12 +1,12 @@
 """Predicts the hit ratio of a namespace at other sizes, from the samples of its nodes.
 
-The sampled keys of each shard are replayed in caches with the shard's own policy, each as much smaller than
-the shard as the sample is. A prediction is the measured number of misses, plus the difference between the
-simulated and the real misses of the sampled keys, scaled up. A hot key has the same fate in both, so it does
-not matter whether the sample has caught it.
+The sampled keys of each shard are replayed in caches that use the shard's own policy and are scaled down by
+the sampling rate. A prediction is the measured number of misses, plus the difference between the simulated
+and the real misses of the sampled keys, scaled up. A hot key behaves the same in both, so it does not matter
+whether the sample includes it.
 
-The samples: holdfast_node/monitoring/read_sample.py.
-Source: Waldspurger et al., "Cache modeling and optimization using miniature simulations" (2017).
+The samples are taken in holdfast_node/monitoring/read_sample.py. The method is from Waldspurger et al.,
+"Cache modeling and optimization using miniature simulations" (2017).
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ from holdfast_node.monitoring.read_sample import EVENT, HIT, MISS, MODULUS, REMO
 FACTORS: Final = (0.5, 1, 2, 4)
 READS_MIN: Final = 1000
 READS_A_KEY_MIN: Final = 3
-"""With fewer reads, most are the first of their key, and a larger cache shows no effect."""
+"""The minimum number of reads per sampled key.
+
+With fewer, most reads are the first of their key, and a larger cache shows no effect.
+"""
 WARM_UP_SHARE: Final = 1 / 3
-"""Of a sample that began in a warm cache. It only fills the simulated ones."""
+"""The share of a sample that only fills the simulated caches, if it began in a warm cache."""
 FILLED_SHARE_MIN: Final = 2 / 3
-"""Clients count as storing what they miss if so many misses are followed by a write."""
-# Further kinds of events.
+"""The share of misses that a write must follow for clients to count as refilling the cache."""
+# Event kinds that are inferred here, in addition to the sampled ones.
 _FILL: Final = 4  # a write that a miss has caused
 _REPEAT: Final = 5  # a miss of a key that the same request has missed before: the client loads it only once
 _UNSEEN: Final = 6  # a hit whose write is not in the sample
@@ -37,7 +40,13 @@ _READS: Final = frozenset((HIT, MISS, _REPEAT, _UNSEEN))
 
 
 class Event(NamedTuple):
-    """One use of a sampled key. moment: revision and ms. size, ttl_ms: 0 for none or unknown."""
+    """One use of a sampled key.
+
+    Attributes:
+        moment: The shard's revision, and the time in ms.
+        size: The entry's size, or 0 if it has none or it is unknown.
+        ttl_ms: The entry's TTL, or 0 if it has none or it is unknown.
+    """
 
     moment: tuple[int, int]
     kind: int
@@ -47,12 +56,15 @@ class Event(NamedTuple):
 
 
 class Prediction(NamedTuple):
-    """What the samples show.
+    """The measured and predicted hit ratios of a namespace.
 
     Attributes:
-        reads, seconds, measured: of the time that the samples cover. measured is a hit ratio.
-        sampled_reads, reads_needed: how many the prediction rests on, and how many it needs.
-        ratios: the hit ratio for each of FACTORS. Empty: there are too few reads.
+        reads: The number of reads in the period that the samples cover.
+        seconds: The length of that period.
+        measured: The real hit ratio in that period.
+        sampled_reads: How many reads the prediction is based on.
+        reads_needed: How many sampled reads a prediction needs.
+        ratios: The hit ratio for each of FACTORS, or empty if there are too few reads.
     """
 
     reads: int
@@ -64,7 +76,14 @@ class Prediction(NamedTuple):
 
 
 class _Shard(NamedTuple):
-    """rate: the sampled share of its keys. keys, capacity: scaled by it. start: the end of the warm-up."""
+    """The sample of one shard.
+
+    Attributes:
+        rate: The fraction of the shard's keys that is sampled.
+        keys: The number of keys, scaled by `rate`.
+        capacity: The capacity in bytes, scaled by `rate`.
+        start: The index of the first event after the warm-up.
+    """
 
     events: list[Event]
     rate: float
@@ -76,14 +95,14 @@ class _Shard(NamedTuple):
 def predict(
     samples: Sequence[Any], policy: str, limit_bytes: float = math.inf, used: float = 1.0
 ) -> Prediction:
-    """Simulates all sizes.
+    """Predicts the hit ratio at each multiple of the current size in FACTORS.
 
     Args:
-        samples: a GetReadSampleResponse of each node.
-        policy: its name. LRU approximates CLOCK.
-        limit_bytes: the limit that bounds the namespace, if any.
-        used: the share of it that is used. Shards take their slices as they grow, so they have more room
-            than they report.
+        samples: A GetReadSampleResponse from each node.
+        policy: The name of the eviction policy. CLOCK is approximated by LRU.
+        limit_bytes: The limit that bounds the namespace, if any.
+        used: The fraction of that limit that is in use. Shards claim their slices as they grow, so they have
+            more capacity than they report.
     """
     nodes = _complete_chunks(samples)
     chunks = [chunk for node in nodes for chunk in node]
@@ -115,7 +134,7 @@ def predict(
 
 
 def _complete_chunks(samples: Sequence[Any]) -> list[list[Any]]:
-    """The chunks of each node, without those from times that another node has not recorded or has dropped."""
+    """Returns each node's chunks, except for periods that another node skipped or has dropped."""
     gaps = [(0, sample.chunks[0].began_ms) for sample in samples if sample.is_cut]
     gaps += [(c.began_ms, c.ended_ms) for sample in samples for c in sample.chunks if c.is_paused]
 
@@ -127,7 +146,10 @@ def _complete_chunks(samples: Sequence[Any]) -> list[list[Any]]:
 
 
 def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Shard]:
-    """Also those that a split, merge or move has ended: they had their share of the reads."""
+    """Merges the nodes' chunks into one sample per shard.
+
+    Shards that a split, merge or move has ended are included, because they served some of the reads.
+    """
     reports = defaultdict(list)
     for chunk in sorted((chunk for node in nodes for chunk in node), key=lambda chunk: chunk.began_ms):
         for group, report in chunk.shards.items():
@@ -139,7 +161,7 @@ def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Sh
     for group, (first, *_) in reports.items():
         events = list(heapq.merge(*(node[group] for node in by_node), key=_order))
         rate, last = thresholds[group] / MODULUS, reports[group][-1]
-        # The sample of a shard that fills up begins at a quarter.
+        # A shard that is filling up starts its sample when it is a quarter full.
         start = int(WARM_UP_SHARE * len(events)) if 2 * first.bytes > first.capacity_bytes else 0
         capacity = min(limit_bytes, last.capacity_bytes / used)
         shards.append(_Shard(events, rate, rate * last.keys, rate * capacity, start))
@@ -147,7 +169,7 @@ def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Sh
 
 
 def _events(chunks: list[Any], thresholds: dict[int, int]) -> dict[int, list[Event]]:
-    """The events of one node, by group."""
+    """Decodes one node's chunks into events, by group."""
     events: dict[int, list[Event]] = defaultdict(list)
     for chunk in chunks:
         groups = {group & 0xFFFF: group for group in chunk.shards}
@@ -162,7 +184,7 @@ def _events(chunks: list[Any], thresholds: dict[int, int]) -> dict[int, list[Eve
 
 
 def _order(event: Event) -> tuple[int, bool, int]:
-    """The reads at a revision follow the writes that led to it."""
+    """Returns a sort key that puts the reads at a revision after the writes that led to it."""
     revision, at_ms = event.moment
     return revision, event.kind in _READS, at_ms
 
@@ -175,7 +197,7 @@ def _reads(events: list[Event]) -> int:
 
 
 def _refills(shards: list[_Shard]) -> bool:
-    """Whether clients store the keys that they miss. Absent and deleted keys do not tell."""
+    """Returns whether clients store the keys that they miss, ignoring absent and deleted keys."""
     missed = filled = 0
     for shard in shards:
         last: dict[bytes, Event] = {}
@@ -192,10 +214,10 @@ def _refills(shards: list[_Shard]) -> bool:
 
 
 def _explained(events: list[Event], *, refills: bool) -> list[Event]:
-    """The same events, with the kinds _FILL, _REPEAT and _UNSEEN."""
+    """Returns the events, reclassified as _FILL, _REPEAT or _UNSEEN where that applies."""
     explained = list(events)
     kinds: dict[bytes, int] = {}
-    misses: dict[bytes, list[int]] = defaultdict(list)  # the positions of those since its last other event
+    misses: dict[bytes, list[int]] = defaultdict(list)  # indexes of each key's latest run of misses
     for at, event in enumerate(events):
         before, kinds[event.key] = kinds.get(event.key, REMOVAL), event.kind
         if event.kind == MISS:
@@ -216,7 +238,7 @@ def _explained(events: list[Event], *, refills: bool) -> list[Event]:
 
 
 def _more_misses(shard: _Shard, policy: type[Lru], factor: float, refills: bool) -> float:
-    """How many more misses the whole shard would have had with this multiple of its capacity."""
+    """Estimates how many more misses the shard would have had at `factor` times its capacity."""
     cache = MiniatureCache(policy(), factor * shard.capacity)
     ttls: dict[bytes, float] = {}  # as last written
     loading: dict[bytes, Event] = {}  # real hits that miss here; they are stored after their request
@@ -244,7 +266,7 @@ def _more_misses(shard: _Shard, policy: type[Lru], factor: float, refills: bool)
 
 
 class MiniatureCache:
-    """Keys with sizes and deadlines, but without values."""
+    """A simulated cache that tracks the sizes and deadlines of keys, but stores no values."""
 
     def __init__(self, policy: Lru, capacity: float) -> None:
         self.sizes: dict[bytes, int] = {}
@@ -255,7 +277,7 @@ class MiniatureCache:
         self._due: list[tuple[float, bytes]] = []
 
     def read(self, key: bytes) -> bool:
-        """Whether it is a hit."""
+        """Records a read and returns whether it is a hit."""
         if is_hit := key in self.sizes:
             self._policy.read((key,))
         else:
@@ -263,7 +285,7 @@ class MiniatureCache:
         return is_hit
 
     def store(self, key: bytes, size: int, now_ms: int, ttl_ms: float) -> None:
-        """Stores a key, unless it is larger than the cache, and evicts what that takes."""
+        """Stores a key, unless it is larger than the cache, and evicts others as needed."""
         if not 0 < size <= self._capacity:
             self.remove(key)
             return
@@ -282,12 +304,11 @@ class MiniatureCache:
             heapq.heappush(self._due, (now_ms + ttl_ms, key))
 
     def remove(self, key: bytes) -> None:
-        """Removes a key, if it is there."""
         self.byte_count -= self.sizes.pop(key, 0)
         self._policy.remove(key)
 
     def expire(self, now_ms: int) -> None:
-        """Removes the keys whose time has come."""
+        """Removes the keys whose deadline has passed."""
         while self._due and self._due[0][0] <= now_ms:
             deadline, key = heapq.heappop(self._due)
             if self._deadlines[key] == deadline:

@@ -1,4 +1,4 @@
-"""`holdfast recover`. The nodes do the work."""
+"""`holdfast recover`: asks the nodes to plan and apply a disaster recovery."""
 
 from holdfast_cli.lazy import load_on_use
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from holdfast.v1.recovery_pb2 import ApplyRecoveryResponse, RecoveredRange, RecoveryPlan
 
 PLAN_S = 30.0
-"""The node waits for the nodes that do not answer."""
+"""The minimum timeout for planning, during which the node waits for unresponsive peers."""
 APPLY_S = 3600.0
 
 PLAN_EXAMPLE = """
@@ -43,7 +43,6 @@ $ holdfast recover apply 4f1c9a2e --confirm-off 2,3
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     text = "Recovers a cluster that has permanently lost its quorum."
     group = noun(root, "recover", text, PLAN_EXAMPLE + APPLY_EXAMPLE)
     verb(group, "plan", PLAN_EXAMPLE)(plan)
@@ -124,7 +123,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
         writes=True, continues="the recovery continues. Run this command again to wait for it to finish",
         if_unknown="run this command again once the node is back, or `holdfast recover plan` on another one",
     )  # fmt: skip
-    done = answer.plan if answer.HasField("plan") else None  # None: the plan had been applied before
+    done = answer.plan if answer.HasField("plan") else None  # None if the plan was already applied
     if options.is_json:
         print_json({"changed": done is not None, **(_plan_fields(done) if done else {"plan": plan_id})})
     elif done is None:
@@ -139,7 +138,11 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
 
 
 async def _check_lost_nodes(admin: Connection, timeout_s: float) -> None:
-    """Who may not see a plan may not apply one either, and that refusal names the right role."""
+    """Checks that none of the supposedly lost nodes responds.
+
+    A permission error is ignored, because a user who may not see a plan may not apply one either, and that
+    refusal names the right role.
+    """
     with contextlib.suppress(PermissionDeniedError):
         await recovery.checked_plan(admin, timeout_s)
 

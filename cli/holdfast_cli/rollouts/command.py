@@ -1,4 +1,4 @@
-"""`holdfast rollout start|status|pause|resume|abort|undo`: the verbs. managing.py does their work."""
+"""Declares `holdfast rollout start|status|pause|resume|abort|undo`, which managing.py implements."""
 
 from __future__ import annotations
 
@@ -57,7 +57,6 @@ _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     text = """Changes the settings of many devices in stages.
 
     A rollout is a job, so it needs a running worker. `holdfast job delete` removes a rollout and leaves its

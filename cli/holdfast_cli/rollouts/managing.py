@@ -1,4 +1,4 @@
-"""The work of `holdfast rollout ...`."""
+"""Implements the `holdfast rollout` subcommands."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.25
 NOTE_S: Final = 5.0
-"""Between two lines of progress."""
+"""The minimum interval between two progress lines."""
 WORKER_S: Final = 10.0
 """How long a start waits for a worker, before it reports that there is none."""
 STUCK_S: Final = 60.0
-"""A command gives up after so long without a working job. The rollout stays."""
+"""How long a command waits without a working job before giving up. The rollout is kept."""
 KEPT_ROWS_MAX: Final = 20
 _NOT_RESTORED: Final = (BAD, UNKNOWN, "overridden")
 _COLUMNS: Columns[Rollout] = {
@@ -46,7 +46,10 @@ async def start(
     options: Options, namespace: str, name: str, patch: patches.Json, selection: dict[str, Any],
     settings: dict[str, Any], *, waits: bool,
 ) -> None:  # fmt: skip
-    """Selection and settings: keyword arguments of `Rollouts.start`."""
+    """Starts a rollout and prints it.
+
+    `selection` and `settings` are keyword arguments for `Rollouts.start`.
+    """
     async with open_client(options, namespace) as client:
         options.note_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
@@ -83,7 +86,7 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
 
 
 async def change(options: Options, namespace: str, name: str, action: str) -> None:
-    """action: pause, resume, abort or undo."""
+    """Applies `action` (pause, resume, abort or undo) to a rollout, and prints the result."""
     async with open_client(options, namespace) as client:
         options.note_cluster()
         found = await getattr(client.rollouts, action)(name)
@@ -124,7 +127,7 @@ def _print_not_restored(options: Options, found: Rollout, devices: Sequence[Roll
 
 @contextmanager
 def _after(done: str) -> Iterator[None]:
-    """For the reads that follow a write. Their errors would claim that nothing was changed."""
+    """Rewrites errors of the reads after a write, which would claim that nothing was changed."""
     try:
         yield
     except HoldfastError as problem:
@@ -132,7 +135,10 @@ def _after(done: str) -> Iterator[None]:
 
 
 async def _lacks_worker(client: Client, found: Rollout) -> bool:
-    """Its problem may also be that devices are offline, which can last for days."""
+    """Returns whether the rollout has a problem because no worker is running it.
+
+    A problem alone does not show this, because it may be that devices are offline, which can last for days.
+    """
     entry = found.problem and await Jobs(client).get(found.namespace, found.name)
     return bool(entry and entry.phase != "running")
 

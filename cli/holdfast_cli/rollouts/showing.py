@@ -1,4 +1,4 @@
-"""How `holdfast rollout ...` prints a rollout and its devices."""
+"""Prints rollouts and their devices for the `holdfast rollout` subcommands."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _DEVICE_COLUMNS: Columns[RolloutDevice] = {
 
 
 def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
-    """more: further fields of the JSON."""
+    """Prints a rollout as labelled lines, or as JSON with the additional fields in `more`."""
     if options.is_json:
         print_json(dataclasses.asdict(found) | (more or {}))
         return

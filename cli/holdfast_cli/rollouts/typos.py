@@ -23,8 +23,12 @@ SAMPLE_DEVICES, SEARCH_S = 100, 5.0
 async def warn(
     devices: Devices, patch: patches.Json, selection: dict[str, Any], names: list[str] | None
 ) -> None:
-    """selection: keyword arguments of `Devices.list`. names: the listed devices."""
-    with suppress(HoldfastError, TimeoutError):  # the start reports the problems of the cluster
+    """Prints warnings about likely typos, based on a sample of the selected devices.
+
+    `selection` holds keyword arguments for `Devices.list`, and `names` lists the devices that were named
+    explicitly.
+    """
+    with suppress(HoldfastError, TimeoutError):  # starting the rollout will report cluster errors
         async with asyncio.timeout(SEARCH_S):
             for warning in warnings(patch, await _sample(devices, selection, names))[: habits.WARNINGS_MAX]:
                 note(f"warning: {warning}")

@@ -1,4 +1,4 @@
-"""Verbs that run a node or read its files: serve, wal."""
+"""Commands that run a node or read its files: `serve` and `wal`."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def check_system() -> None:
 
 
 def check_for_production() -> None:
-    """Like `check`, for a node that is not part of a development cluster."""
+    """Checks that a production node can run here, which unlike `check` rules out macOS."""
     if operating_system.IS_MACOS:
         raise CommandError("on macOS, nodes run only for development: use `holdfast dev`, or a Linux host")
     check()

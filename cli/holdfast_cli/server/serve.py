@@ -21,7 +21,6 @@ $ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "serve", EXAMPLES)(serve)
 
 

@@ -37,19 +37,18 @@ FOLDER = "wal"
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "wal", "Reads the write-ahead log (WAL) of a node.", EXAMPLES)
     verb(group, "dump", _DUMP)(dump)
     verb(group, "verify", _VERIFY)(verify)
 
 
 def data_argument(function: Callable[..., Any]) -> Callable[..., Any]:
-    """DATA: a node's data directory."""
+    """Adds the DATA argument, a node's data directory, to a command."""
     return click.argument("data", type=click.Path(path_type=Path, exists=True, file_okay=False))(function)
 
 
 def _open(data: Path) -> tuple[Any, Any]:
-    """The module that reads WALs, and the disk for it. Raises CommandError."""
+    """Returns the WAL inspection module and a read-only disk for `data`, or raises CommandError."""
     requirements.check_system()
     from holdfast_raft.platform.file_disk import ReadOnlyDisk
     from holdfast_raft.wal import inspect as wal_inspect

@@ -39,11 +39,14 @@ $ holdfast cluster init --restore
 REPLICAS: Final = 3
 
 _UNFINISHED: Final = ("begun", "founded", "restoring")
-"""States in the context. begun: the request may have arrived. founded: replicas may be missing."""
+"""The states that a context records for an unfinished bootstrap.
+
+In "begun" the request may have arrived, and in "founded" replicas may still be missing.
+"""
 
 
 class Result(NamedTuple):
-    """The JSON fields. founded: this run bootstrapped the cluster."""
+    """The JSON output of `cluster init`. `founded` says whether this run bootstrapped the cluster."""
 
     cluster_id: str
     founded: bool
@@ -93,7 +96,10 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
 
 
 class _Founding:
-    """Each step returns what it still waits for; empty: it is done."""
+    """Runs the steps of `holdfast cluster init`.
+
+    Each step returns what it is still waiting for, or an empty string when it is done.
+    """
 
     def __init__(self, options: Options, wait_s: float, *, restore: bool, again: bool) -> None:
         context = options.context
@@ -191,7 +197,10 @@ class _Founding:
 
 
 def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:
-    """A node joins through the main port, and is up once it is connected through the other one."""
+    """Describes the hosts that have not joined or are not up, or returns an empty string.
+
+    A node joins through the main port, and is up once it is connected through the peer port.
+    """
     members = {node.address: node for node in nodes if not (node.expected or node.replaced)}
     if missing := [seed for seed in seeds if seed not in members]:
         return f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} not joined"
@@ -203,7 +212,10 @@ def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:
 
 
 def _has_data(failure: BaseException) -> bool:
-    """An earlier release lacks the method, and serves only with data."""
+    """Returns whether a failure of InitCluster shows that the node already has data.
+
+    An earlier release lacks the method, and only serves if it has data.
+    """
     is_member = isinstance(failure, HoldfastError) and failure.reason is Reason.CONDITION_FAILED
     return is_member or isinstance(failure, admin_failures.UnsupportedError)
 

@@ -12,13 +12,13 @@ from holdfast_cli.commands import CommandError
 
 CONFIG: Final = "node.toml"
 MODES: Final = {"ca.crt": 0o644, "node.key": 0o640, "node.crt": 0o644, CONFIG: 0o640}
-"""The files in it. The configuration may get a `join_token` later."""
+"""The archive's files and their modes. The configuration may get a `join_token` later."""
 FILE_BYTES_MAX: Final = 1 << 20
 PORT: Final = 7400
 
 
 class Host(NamedTuple):
-    """name: a host name or an IP address, without brackets."""
+    """A host of the cluster. `name` is a host name or an IP address, without brackets."""
 
     name: str
     port: int
@@ -30,12 +30,12 @@ class Host(NamedTuple):
 
     @property
     def stem(self) -> str:
-        """Of its files."""
+        """The name of the host's files, without the extension."""
         return self.name.replace(":", "_") + (f"-{self.port}" if self.port != PORT else "")
 
 
 def configuration(cluster: str, host: Host, hosts: Sequence[Host]) -> str:
-    """The text of a host's node.toml."""
+    """Returns the text of a host's node.toml."""
     everywhere = "[::]" if ":" in host.name else "0.0.0.0"  # noqa: S104 - it has TLS
     zone = f'zone = "{host.zone}"\n' if host.zone else ""
     return f"""\
@@ -59,7 +59,7 @@ key_file = "/etc/holdfast/node.key"
 
 
 def packed(files: Mapping[str, bytes]) -> bytes:
-    """The same files give the same bytes."""
+    """Packs the files into a tar archive. The same files always produce the same bytes."""
     with tarfile.open(fileobj=(out := io.BytesIO()), mode="w") as archive:
         for name, mode in MODES.items():
             entry = tarfile.TarInfo(name)
@@ -69,7 +69,7 @@ def packed(files: Mapping[str, bytes]) -> bytes:
 
 
 def read(path: Path) -> dict[str, bytes]:
-    """The files of MODES, by name. Nothing is extracted. Raises CommandError."""
+    """Reads the files in MODES from an archive into memory, or raises CommandError."""
     files = {}
     try:
         with tarfile.open(path, "r:") as archive:

@@ -29,7 +29,7 @@ FOLDER: Final = Path("/etc/holdfast")
 STATE: Final = Path("/var/lib/holdfast")
 UNIT: Final = Path("/etc/systemd/system/holdfast.service")
 _PROGRAM: Final = "/opt/holdfast/bin/holdfast"
-"""As the unit in this folder names it."""
+"""The program path in the bundled unit file, which `install` replaces with the real one."""
 _CAUSE_LINES_MAX: Final = 10
 
 
@@ -81,7 +81,10 @@ def install(options: Options, file: Path, replace: bool) -> None:
 
 
 def _start_service() -> str:
-    """Waits until systemd takes it for started, and returns what it says of itself. Raises CommandError."""
+    """Starts the service, waits until systemd considers it started, and returns its status text.
+
+    Raises CommandError if the service does not start.
+    """
     began = time.time()
     try:
         _run("systemctl", "enable", "--now", UNIT.stem)
@@ -99,7 +102,7 @@ def _start_service() -> str:
 
 
 def _journal_since(moment: float) -> str:
-    """The log of the service. Empty if it cannot be read."""
+    """Returns the service's log since `moment`, or an empty string if it cannot be read."""
     try:
         _run("journalctl", "--sync")
         return _run("journalctl", "--quiet", "--output=cat", f"--unit={UNIT.stem}", f"--since=@{moment:.3f}")
@@ -108,7 +111,10 @@ def _journal_since(moment: float) -> str:
 
 
 def _cause_in(journal: str) -> str:
-    """The nodes' own refusals. Without any, as after a crash or a timeout, the last lines."""
+    """Extracts the nodes' reasons for refusing to start from the journal.
+
+    If there are none, as after a crash or a timeout, it returns the last lines.
+    """
     lines = [line for line in journal.splitlines() if "stopped before it was ready" not in line]
     refusals = [line.removeprefix("holdfast: ") for line in lines if line.startswith("holdfast: ")]
     return "\n".join(list(dict.fromkeys(refusals or lines))[-_CAUSE_LINES_MAX:])
@@ -128,7 +134,10 @@ def _check_host(file: Path) -> None:
 
 
 def _check_readable() -> None:
-    """Under a strict umask, venv and pip make files that only their owner can read."""
+    """Checks that the service's user can read the installed program.
+
+    Under a strict umask, venv and pip create files that only their owner can read.
+    """
     for path in (Path(sys.prefix), Path(__file__)):
         found = path.stat()
         if not found.st_mode & 0o004 and (found.st_uid, found.st_gid) == (os.geteuid(), os.getegid()):
@@ -136,7 +145,10 @@ def _check_readable() -> None:
 
 
 def _check_config(file: Path, text: bytes, replace: bool) -> bool:
-    """Returns whether the host has a configuration that stays. Raises CommandError."""
+    """Checks the new configuration against this host, and returns whether the old one is kept.
+
+    Raises CommandError if the file does not belong on this host.
+    """
     import tomllib
 
     from holdfast_node.config import ConfigError, from_mapping, load
@@ -172,7 +184,10 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
 
 
 def _check_authority(file: Path, bundle: bytes) -> None:
-    """A running node loads new certificates immediately, and loses its cluster if another CA issued them."""
+    """Refuses a file that shares no CA with the installed ca.crt.
+
+    A running node loads new certificates immediately, and loses its cluster if another CA issued them.
+    """
     path = FOLDER / "ca.crt"
     old, new = (
         set(re.findall(rb"BEGINCERTIFICATE-----([^-]+)", b"".join(text.split())))
@@ -197,7 +212,10 @@ def _make_user() -> list[str]:
 
 
 def _write(path: Path, data: bytes, mode: int, group: str) -> list[str]:
-    """Returns the path if it has changed. A running node never sees a file that it cannot read."""
+    """Installs a file unless it is up to date, and returns a list with its path if it changed.
+
+    A running node never sees a file that it cannot read.
+    """
     import grp  # exists on Unix only
 
     if path.exists() and path.read_bytes() == data:

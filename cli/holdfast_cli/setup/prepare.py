@@ -35,7 +35,7 @@ $ holdfast cluster prepare prod 10.0.0.1=a 10.0.0.2=b 10.0.0.3=c --also cache.ex
 
 HOSTS_MAX: Final = 64
 ADMIN: Final = "admin"
-_PORTS: Final = range(1124, 55_536)  # the shared port is 100 below, and that for other nodes 10 000 above
+_PORTS: Final = range(1124, 55_536)  # the shared port is 100 lower, and the peer port 10 000 higher
 _NAME: Final = r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?"
 _HOST: Final = re.compile(rf"(?:\[([0-9a-fA-F:]+)\]|(\w[\w.-]{{0,199}}))(?::([0-9]{{1,5}}))?(?:=({_NAME}))?")
 
@@ -119,7 +119,10 @@ def _parsed(texts: Sequence[str]) -> list[Host]:
 
 
 def _doubts(hosts: Sequence[Host]) -> Iterator[str]:
-    """What is probably a mistake. None is refused: each works with tunnels, containers or edited files."""
+    """Yields warnings about likely mistakes in the list of hosts.
+
+    None of them is an error, because each setup can work with tunnels, containers or edited files.
+    """
     names = list(dict.fromkeys(host.name for host in hosts))
     if len(names) == 2:
         yield (
@@ -151,15 +154,16 @@ def _is_loopback(name: str) -> bool:
 
 
 def _ports(host: Host, processes: int) -> set[int]:
-    """The shared port, and for each process the main port, the HTTP port and the port for other nodes."""
+    """Returns a host's shared port, and the main, HTTP and peer ports of each of its processes."""
     firsts = (host.port, host.port + 100, host.port + PEER_PORT_ABOVE)
     return {host.port - 100, *(first + above for first in firsts for above in range(processes))}
 
 
 def _check_context(name: str, hosts: Sequence[Host], folder: Path, *, has_moved: bool) -> list[str]:
-    """A second CA, or a list without most present hosts, would make another cluster of that name.
+    """Checks the CA and hosts against an existing context, and returns the hosts left out.
 
-    Returns the present hosts that are left out.
+    A second CA, or a list that lacks half or more of the current hosts, would create another cluster with the
+    same name.
     """
     known = context_file.read().named.get(name)
     if known is None:
@@ -182,7 +186,10 @@ def _check_context(name: str, hosts: Sequence[Host], folder: Path, *, has_moved:
 
 
 def _earlier_zones(name: str, folder: Path) -> dict[str, str]:
-    """By address. Refuses the folder of another cluster, whose keys would open this one too."""
+    """Reads the zones from the folder's existing host files, by address.
+
+    It refuses the folder of another cluster, whose keys would give access to this one too.
+    """
     import tomllib
 
     zones = {}

@@ -28,7 +28,6 @@ $ holdfast shell < commands.txt
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "shell", EXAMPLES)(shell)
 
 

@@ -29,21 +29,21 @@ from holdfast_cli.shell.interpreter import BUILT_IN, ELSEWHERE, Interpreter
 KEYS_MAX: Final = 200
 LIMIT_S: Final = 1.0  # for connecting and reading keys
 
-# Names of arguments and options -> what the cluster knows of them.
+# The names of the arguments and options that are completed with the cluster's keys, nodes and shards.
 _KEYS: Final = frozenset(("key", "keys", "prefix", "start", "end", "at"))
 _NODES: Final = frozenset(("node", "to_node", "from_node", "to_nodes"))
 _SHARDS: Final = frozenset(("shard", "other"))
 
 
 class LastWord(NamedTuple):
-    """The word at the end of a line. start: where it begins in the line; text: without its quotes."""
+    """The word at the end of a line, with its offset in the line and its unquoted text."""
 
     start: int
     text: str
 
 
 def split_line(line: str) -> tuple[list[str], LastWord]:
-    """The complete words of a line, and the one that is being typed. A quote may still be open."""
+    """Splits a line into its complete words and the word being typed, whose quote may be open."""
     start, quote, is_escaped = 0, "", False
     for at, character in enumerate(line):
         if is_escaped:
@@ -62,20 +62,20 @@ def split_line(line: str) -> tuple[list[str], LastWord]:
 
 
 class ShellCompleter(Completer):
-    """Candidates for the word before the cursor."""
+    """Completes the word before the cursor."""
 
     def __init__(self, interpreter: Interpreter) -> None:
         self._interpreter = interpreter
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
-        """Not used: the prompt asks for `get_completions_async`."""
+        """Returns nothing, because the prompt only calls `get_completions_async`."""
         del document, complete_event
         return ()
 
     async def get_completions_async(
         self, document: Document, complete_event: CompleteEvent
     ) -> AsyncGenerator[Completion, None]:
-        """Called when the user presses Tab."""
+        """Yields the completions for the word before the cursor when the user presses Tab."""
         line = document.current_line_before_cursor
         words, last = split_line(line)
         if words[:1] == ["holdfast"]:
@@ -112,7 +112,11 @@ class ShellCompleter(Completer):
     def _of_click(
         self, words: list[str], typed: str
     ) -> tuple[list[tuple[str, str]], click.Command | click.Parameter, click.Context]:
-        """Commands, options and choices; what the word belongs to; and the command so far."""
+        """Asks click to complete commands, options and choices.
+
+        Returns the candidates, the command or parameter that the word belongs to, and the context of the
+        command so far.
+        """
         settings = {"obj": Options(), "default_map": self._interpreter.defaults(words)}
         context = _resolve_context(self._interpreter.root, settings, "holdfast", words)
         target, rest = _resolve_incomplete(context, words.copy(), typed)
@@ -168,7 +172,7 @@ class ShellCompleter(Completer):
         return sorted({shard.namespace for shard in shards if shard.namespace})
 
     async def _keys(self, client: Client, context: click.Context, typed: str) -> list[str]:
-        """Existing keys that start with the typed text."""
+        """Returns the existing keys that start with the typed text."""
         namespace = context.params.get("namespace") or self._interpreter.namespace
         reader = client_of(client, namespace, level=Level.ANY, timeout_s=LIMIT_S)
         found: list[str] = []

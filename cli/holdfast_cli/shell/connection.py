@@ -36,7 +36,10 @@ class SharedConnection:
         return self._runner.run(work)
 
     def connect(self, endpoints: str, **settings: Any) -> AbstractAsyncContextManager[Client]:
-        """Takes the place of `holdfast.connect`. Other endpoints or credentials get their own connection."""
+        """Replaces `holdfast.connect` with a client on the shared connection.
+
+        Other endpoints or credentials get a connection of their own.
+        """
         own = self._options.credentials
         credentials = {name: settings.pop(name, value) for name, value in own.items()}
         if endpoints != self._options.endpoints or credentials != own:
@@ -47,7 +50,7 @@ class SharedConnection:
     async def _borrow(
         self, *, namespace: str, level: Level, timeout_s: float, session: bytes | None = None, name: str = ""
     ) -> AsyncIterator[Client]:
-        """A client for one command. It is never closed, because that would close the connection."""
+        """Yields a client for one command. It is never closed, as that would close the connection."""
         own = await self.client(timeout_s, name)
         client = client_of(own, namespace, level=level, timeout_s=timeout_s)
         if session is not None:
@@ -55,7 +58,7 @@ class SharedConnection:
         yield client
 
     async def client(self, timeout_s: float, name: str = "holdfast shell") -> Client:
-        """Returns the open client, and connects on first use. Raises HoldfastError if none answers."""
+        """Returns the shared client, connecting on first use. Raises HoldfastError if that fails."""
         async with self._connecting:
             if self._client is None:
                 connecting = self._options.connect(

@@ -25,7 +25,7 @@ from holdfast_cli.output import count_text
 from holdfast_cli.shell.connection import SharedConnection
 from holdfast_cli.shell.lines import lines_of, words_of
 
-# Command -> why it is not for the shell.
+# The commands that cannot run in the shell, with the reason for each.
 ELSEWHERE: Final = {
     "completion": "it prints a script for bash, zsh or fish",
     "dev": "it runs until Ctrl-C",
@@ -93,7 +93,10 @@ class Interpreter:
         return first_failure
 
     def run_input(self, text: str) -> None:
-        """Runs what was entered at the prompt. A pasted line may rely on those before it, such as `use`."""
+        """Runs the lines entered at the prompt, stopping at the first failure.
+
+        A pasted line may rely on the lines before it, such as a `use`.
+        """
         lines = lines_of(text)
         while lines and not self.is_over:
             if self.run_line(lines.pop(0)) and lines:
@@ -101,7 +104,7 @@ class Interpreter:
                 return
 
     def run_line(self, line: str) -> int:
-        """Runs one line and returns its exit code. Prints what is wrong with it."""
+        """Runs one line, prints any error, and returns the exit code."""
         try:
             words = words_of(line)
         except ValueError as problem:
@@ -137,7 +140,7 @@ class Interpreter:
 
     @staticmethod
     def _run_safely(work: Any) -> int:
-        """Runs a command that ends the process on its own, and returns the exit code."""
+        """Runs a command and returns its exit code, without letting it exit the process."""
         try:
             work()
         except SystemExit as end:
@@ -153,7 +156,7 @@ class Interpreter:
     # ---- what commands get ----
 
     def options(self) -> Options:
-        """The options of the shell, for one command: an option in the line changes only this copy."""
+        """Returns a copy of the shell's options, so that a command's own options affect only it."""
         options = Options(self.connection.connect)
         options.given = {name: getattr(self._options, name) for name in ("endpoints", "output", "timeout_s")}
         if not isinstance(tls := self._options.tls, bool):
@@ -163,7 +166,7 @@ class Interpreter:
         return options
 
     def defaults(self, words: Sequence[str]) -> dict[str, Any]:
-        """The `default_map` of click: namespace and session for the command in these words."""
+        """Returns click's `default_map`, which gives a command the shell's namespace and session."""
         command, path = self.root, list[str]()
         context = click.Context(command)
         for word in words:
@@ -173,7 +176,7 @@ class Interpreter:
                 path.append(word)
         options = {param.name: param for param in command.params if isinstance(param, click.Option)}
         values: dict[str, Any] = {}
-        if "namespace" in options and options["namespace"].callback is not None:  # not a filter's
+        if "namespace" in options and options["namespace"].callback is not None:  # not if -n is a filter
             values["namespace"] = self.namespace
         if "session_file" in options and self._session_file is not None:
             values["session_file"] = self._session_file
@@ -204,7 +207,7 @@ class Interpreter:
         note(f"namespace {self.namespace}")
 
     async def _check_namespace(self, name: str) -> None:
-        """Raises HoldfastError if the cluster does not have it."""
+        """Checks that the namespace exists, and raises HoldfastError if it does not."""
         options = self.options()
         async with options.connect(
             options.endpoints, namespace=name, level=Level.ANY, timeout_s=options.timeout_s

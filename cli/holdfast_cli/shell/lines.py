@@ -16,13 +16,13 @@ _LINE: Final = re.compile(rf"[ \t]*#[^\n]*|(?:{_QUOTED.pattern}|[^\n])+", re.DOT
 
 
 def lines_of(text: str) -> list[str]:
-    """The lines of pasted text that are not blank. A line continues within quotes and after a backslash."""
+    """Splits pasted text into non-blank lines, which continue in quotes and after a backslash."""
     found = (line for line in _LINE.findall(text) if line.strip())
     return [_QUOTED.sub(lambda quoted: "" if quoted[0] == "\\\n" else quoted[0], line) for line in found]
 
 
 def words_of(line: str) -> list[str]:
-    """The words of a line; none for a comment. Raises ValueError."""
+    """Splits a line into words, of which a comment has none. Raises ValueError for bad syntax."""
     if line.lstrip().startswith("#"):
         return []
     if unreadable := undecoded(line):

@@ -31,14 +31,14 @@ BYTES_MAX: Final = 4 * 1024 * 1024  # a larger file is cut when a shell starts
 
 
 def default_file() -> Path:
-    """Where the XDG specification puts it."""
+    """Returns the path of the history file, following the XDG specification."""
     state = Path(os.environ.get("XDG_STATE_HOME", ""))
     folder = state if state.is_absolute() else Path("~/.local/state").expanduser()
     return folder / "holdfast" / "history"
 
 
 class FileHistory(History):
-    """A line of the file for each line that was typed. If the file fails, only the shell remembers."""
+    """Shell history that is stored in a file, or only in memory if the file cannot be written."""
 
     def __init__(self, file: Path) -> None:
         super().__init__()
@@ -52,20 +52,20 @@ class FileHistory(History):
             self._give_up(problem)
 
     def load_history_strings(self) -> Iterable[str]:
-        """The latest line first."""
+        """Returns the stored lines, newest first."""
         if self._file is None:
             return []
         lines = self._file.read_text(encoding="utf-8", errors="replace").split("\n")
         return [line for line in reversed(lines) if line][:LINES_MAX]
 
     def append_string(self, string: str) -> None:
-        """Called with what was typed or pasted."""
+        """Adds each typed or pasted line to the history, unless it starts with a space."""
         for line in lines_of(string):
             if not line.startswith(" "):
                 super().append_string(line)
 
     def store_string(self, string: str) -> None:
-        """Adds a line to the file."""
+        """Appends a line to the file, unless it contains a secret."""
         if self._file is not None and redact(string) == string:
             try:
                 self._append(self._file, string.replace("\n", " ") + "\n")
@@ -93,7 +93,7 @@ class FileHistory(History):
 
 
 class InterruptedLineError(Exception):
-    """Ctrl-C at the prompt."""
+    """The user pressed Ctrl-C at the prompt."""
 
 
 def run_prompt(interpreter: Interpreter) -> None:

@@ -34,7 +34,6 @@ $ holdfast warm --cluster 10.0.0.1:7400 --prefix device/ --rate 5000
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "warm", EXAMPLES)(warm)
 
 
@@ -152,6 +151,6 @@ def _report(options: Options, work: warming.Warming) -> None:
 
 
 def _version(file: Path, asked: Asked) -> tuple[object, ...]:
-    """What must stay the same for a position in a file to hold."""
+    """Returns the values that must stay the same for a saved position in a file to be valid."""
     version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
     return version if asked == Asked() else (*version, *asked)

@@ -1,4 +1,4 @@
-"""The rows of a query, as `Cached` would store them, or as the settings of devices.
+"""Reads the rows of a query as `Cached` would store them, or as the settings of devices.
 
 The query runs once, at the database's pace, into a temporary SQLite file. So a low rate keeps no transaction
 open, the first row of each key is found in bounded memory, and the order of the keys gives a position that
@@ -33,7 +33,10 @@ _POLL_S: Final = 1.0
 async def pages(
     url: str, query: str, prefix: bytes, size: int, at: Any, serializer: str | None, *, devices: bool
 ) -> Pages:
-    """The position has the last key. Raises CommandError."""
+    """Runs the query and yields its rows in pages, each with a position that holds its last key.
+
+    Raises CommandError if the query fails or the database stops responding.
+    """
     engine = drivers.engine_of(url)
     if devices:
         drivers.use_declared_types(engine)
@@ -68,11 +71,14 @@ async def pages(
 
 
 class _Spool:
-    """The first row of each key, or why it is bad. One thread fills it, and then another reads it.
+    """A temporary SQLite table with the first row of each key, or the reason why it is bad.
+
+    One thread fills it, and then another reads it.
 
     Attributes:
-        heard: when the database last sent something.
-        conflicts: the rows that differ from the first of their key. conflict: such a key.
+        heard: When the database last sent something.
+        conflicts: The number of rows that differ from the first row of their key.
+        conflict: An example of a key with such a row.
     """
 
     def __init__(self, prefix: bytes, serializer: str | None) -> None:
@@ -85,7 +91,7 @@ class _Spool:
         self._typed, self._bytes = Codec(None, None), Codec(BYTES, None)
 
     def fill(self, result: drivers.Result) -> None:
-        """Raises CommandError."""
+        """Stores the query's rows. Raises CommandError for unsuitable columns or a failed write."""
         names = result.names
         if len(set(names)) < max(2, len(names)):
             raise CommandError(
@@ -152,7 +158,7 @@ class _Spool:
 
 
 class _DeviceSpool(_Spool):
-    """The newest row of each device, or why one of its rows is bad."""
+    """A spool that keeps the newest row of each device, or the reason why one of its rows is bad."""
 
     def fill(self, result: drivers.Result) -> None:
         if device_rows.VERSION_COLUMN not in result.names[1:] or len(result.names) < 3:

@@ -22,12 +22,15 @@ _VERSION_BYTES: Final = 8
 
 
 def has_whole_section(columns: Iterable[str]) -> bool:
-    """Whether one of the columns holds all settings."""
+    """Returns whether there is a `desired` column, which holds all settings."""
     return "desired" in map(str.lower, columns)
 
 
 def encode(columns: dict[str, Any]) -> bytes:
-    """columns: all but the device's name. Raises RowError."""
+    """Encodes a row's version and settings as one value, or raises RowError.
+
+    `columns` holds all columns except the device's name.
+    """
     settings: Any = {name: _without_decimals(cell) for name, cell in columns.items()}
     version = settings.pop(VERSION_COLUMN)
     if type(version) is not int or not 0 <= version < 256**_VERSION_BYTES:
@@ -54,7 +57,7 @@ def version_of(value: bytes) -> int:
 
 
 async def store(client: Client, row: Row) -> Updated:
-    """Raises HoldfastError."""
+    """Writes an encoded row as a device's desired settings, or raises HoldfastError."""
     device = row.key.decode(errors="surrogateescape")  # the SDK refuses a name that is not text
     version, settings = version_of(row.value), row.value[_VERSION_BYTES:].decode()
     return await client.devices.update(device, patches.loads(settings), row_version=version)

@@ -19,13 +19,14 @@ from holdfast_cli.commands import CommandError
 
 FETCH_ROWS: Final = 200
 
-# The drivers for a URL that names none: the first that is installed.
+# If a URL names no driver, the first of these that is installed is used.
 _DRIVERS: Final = {
     "postgresql": {"psycopg": "psycopg", "psycopg2": "psycopg2", "pg8000": "pg8000", "asyncpg": "asyncpg"},
     "mysql": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
     "mariadb": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
 }
-# These would commit some statements immediately. Elsewhere the transaction is rolled back.
+# These databases commit some statements immediately, so they are made read-only. In the others, the
+# transaction is rolled back.
 _READ_ONLY: Final = {
     "sqlite": "PRAGMA query_only = ON",
     "mysql": "SET SESSION TRANSACTION READ ONLY",
@@ -36,7 +37,7 @@ _MYSQL_JSON: Final = 245
 
 
 class Unreadable:
-    """In place of a value that Python cannot hold, such as the date `infinity`."""
+    """A placeholder for a value that Python cannot represent, such as the date `infinity`."""
 
     def __init__(self, why: str) -> None:
         self.why = why
@@ -46,7 +47,7 @@ class Unreadable:
 
 
 class Result(NamedTuple):
-    """The answer to a query. is_json: for each column, whether the database calls it JSON."""
+    """The result of a query. `is_json` says for each column whether its database type is JSON."""
 
     names: list[str]
     is_json: list[bool]
@@ -54,7 +55,7 @@ class Result(NamedTuple):
 
 
 def engine_of(url: str) -> Any:
-    """Does not connect yet. Raises CommandError."""
+    """Creates a SQLAlchemy engine for the URL without connecting, or raises CommandError."""
     scheme, _, rest = url.partition("://")
     scheme = {"postgres": "postgresql", "sqlite+aiosqlite": "sqlite"}.get(scheme, scheme)
     if drivers := _DRIVERS.get(scheme):
@@ -89,7 +90,7 @@ def use_declared_types(engine: Any) -> None:
 
     if engine.dialect.name != "sqlite":
         return
-    sqlite3.converters.clear()  # those for dates fail on most formats
+    sqlite3.converters.clear()  # the date converters fail on most formats
     for name in ("BOOL", "BOOLEAN"):
         sqlite3.register_converter(name, _guarded(_boolean, ValueError))
     sqlite3.register_converter("JSON", _guarded(json.loads, ValueError))
@@ -107,13 +108,15 @@ def _boolean(stored: bytes) -> bool:
 
 
 def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_json_text: bool) -> None:
-    """Passes the result to `take`, and closes the connection. It blocks. Raises CommandError.
+    """Runs a query, passes its result to `take`, and closes the connection.
+
+    The call blocks, and raises CommandError if the query fails.
 
     Args:
-        engine: from `engine_of`.
-        query: a SELECT.
-        take: reads the rows.
-        keeps_json_text: do not parse JSON that the driver returns as text.
+        engine: An engine from `engine_of`.
+        query: A SELECT statement.
+        take: A function that reads the rows.
+        keeps_json_text: Whether to leave JSON unparsed if the driver returns it as text.
     """
 
     def ask(connection: Any) -> None:
@@ -175,7 +178,7 @@ def _plain(value: Any) -> Any:
 
 
 def _survive_unreadable_values(driver: str, connection: Any) -> None:
-    """These drivers would end the whole query at one value that they cannot convert."""
+    """Makes the driver return `Unreadable` for a bad value instead of failing the whole query."""
     if driver == "pysqlite":
         connection.text_factory = _guarded(bytes.decode, UnicodeError)
     elif driver == "psycopg":

@@ -1,4 +1,4 @@
-"""The rows of a file or of another cluster, in pages. Each page comes with the position behind it."""
+"""Reads the rows of a file or another cluster in pages, each with the position after it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ Pages = AsyncGenerator[tuple[Batch, Any], None]
 
 
 async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int | None) -> Pages:
-    """The position is the number of rows, with the expired keys of a dump, which become more with time."""
+    """Yields the rows of a file in pages, resuming after the position `done`.
+
+    The position is the number of rows read. It counts the expired keys of a dump too, because more of them
+    expire over time.
+    """
     remarks, repeats = Problems(note, shown=1), Repeats()
     positions: deque[int] = deque()
 
@@ -42,7 +46,7 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
 
     try:
         with click.open_file(path, "rb") as source:
-            # Without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
+            # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
             file = await in_new_thread(partial(open_file, raw, asked, remarks.add))
             async with aclosing(batches(file._replace(rows=rest(file.rows)))) as found:
@@ -60,7 +64,10 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
 async def of_cluster(
     own: Options, name: str, namespace: str, prefix: bytes, size: int, at: str | None
 ) -> Pages:
-    """The position is the scan's position. The target's credentials are never sent to the source."""
+    """Yields the keys of another cluster in pages, with the scan's cursor as the position.
+
+    The target's credentials are never sent to the source.
+    """
     async with open_client(Options.of_cluster(name, own.timeout_s), namespace) as client:
         while at != "":
             page = await client.scan_page(prefix=prefix, limit=size, from_=bytes.fromhex(at or ""))

@@ -1,7 +1,9 @@
-"""Writes the pages of a source at a limited rate, and keeps its position.
+"""Writes the pages of a source at a limited rate, and saves its position.
 
-Invariant: the saved position is never behind a row that has no outcome. It waits before it reads a page, not
-between reading and writing, so that the keys of a cluster are as new as they can be.
+Invariant: the saved position never passes a row that has no outcome yet.
+
+The rate limiter waits before reading a page, not between reading and writing it, so that keys from a cluster
+are as fresh as possible.
 """
 
 from __future__ import annotations
@@ -35,12 +37,15 @@ from holdfast_cli.warm.sources import Pages
 JITTER: Final = 0.1
 PAGE_ROWS_MAX: Final = 200
 SAVE_S: Final = 1.0
-NOTE_EVERY: Final = 10  # saves
+NOTE_EVERY: Final = 10  # progress is printed once in this many saves
 BAD_SHOWN: Final = 10
 
 
 class Warming:
-    """job: what is read and where it goes; a state file of another job is refused."""
+    """One run of `holdfast warm`, which adds missing keys and counts the outcomes.
+
+    `job` identifies the source and the target, so that the state file of another job is refused.
+    """
 
     def __init__(self, rate: int, ttl_ms: int, stale_ms: int, state: Path | None, job: str) -> None:
         self.counts = {"added": 0, "present": 0, "bad": 0}
@@ -57,7 +62,7 @@ class Warming:
         self._continues = self.position is not None
 
     def has_stored_nothing(self) -> bool:
-        """Whether no row of the source is in the cache, also from an earlier run."""
+        """Returns whether no row of the source is in the cache, counting earlier runs too."""
         return not (self.counts["added"] or self.counts["present"] or self._continues)
 
     async def run(self, client: Client, pages: Pages) -> None:

@@ -1,4 +1,4 @@
-"""`holdfast write-behind`: creates the jobs that store keys in a table, and settles what they cannot."""
+"""`holdfast write-behind`: creates jobs that store keys in a table, and resolves their failures."""
 
 from holdfast_cli.lazy import load_on_use
 

@@ -1,4 +1,4 @@
-"""The verbs and options of `holdfast write-behind`, and what they print."""
+"""Declares the `holdfast write-behind` subcommands and prints their results."""
 
 from __future__ import annotations
 
@@ -81,7 +81,6 @@ _take_over_option = click.option(
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
     group = noun(root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES)
     verb(group, "create", CREATE_EXAMPLES)(create)
     verb(group, "refused", "# List keys and reasons\n$ holdfast write-behind refused users")(refused)

@@ -1,4 +1,4 @@
-"""The work of `holdfast write-behind ...`: calls the procedures, and shows how far a copy is."""
+"""Implements the `holdfast write-behind` subcommands, and shows the progress of a copy."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from holdfast_cli.output import bytes_text, count_text, parse_bytes
 from holdfast_cli.progress_display import ProgressDisplay
 
 LINE_EVERY_S: Final = 10.0
-"""Between the reports of a copy, without a terminal."""
+"""The interval between a copy's progress lines when stderr is not a terminal."""
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,10 @@ class Asked:
 
 
 async def create(options: Options, asked: Asked) -> None:
-    """Raises click.ClickException, HoldfastError."""
+    """Creates or replaces a write-behind job and prints it.
+
+    Raises click.ClickException or HoldfastError on failure.
+    """
     request = setup.Request(
         mapping=_mapping_of(asked), prefix=parse_bytes(asked.prefix), copy=asked.copy,
         creates_table=asked.create_table, queue_bytes=asked.queue_size, waits=not asked.no_wait,
