@@ -26,11 +26,11 @@ class RaftError(Exception):
 
 
 class Refused(RaftError):
-    """It did not happen and will not."""
+    """The operation did not take effect and never will."""
 
 
 class NotLeader(Refused):
-    """This replica does not lead. `leader` is the leader's node id; None: not known."""
+    """This replica does not lead. `leader` is the leader's node id, or None if it is unknown."""
 
     def __init__(self, leader: int | None) -> None:
         self.leader = leader
@@ -46,7 +46,7 @@ class NoQuorum(Refused):
 
 
 class Busy(Refused):
-    """The group cannot accept it at the moment. Try again after `retry_after_ms`."""
+    """The group cannot accept the operation at the moment. Try again after `retry_after_ms`."""
 
     def __init__(self, why: str, retry_after_ms: int) -> None:
         self.retry_after_ms = retry_after_ms
@@ -74,7 +74,7 @@ class Stopped(Refused):
 
 
 class Unknown(RaftError):
-    """It may have happened."""
+    """The operation may or may not have taken effect."""
 
 
 class LeadershipLost(Unknown):

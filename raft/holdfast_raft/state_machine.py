@@ -18,7 +18,7 @@ from typing import Protocol
 
 
 class UnknownEntry(Exception):
-    """This program does not know the entry's kind or version: the replica stops, a newer one is needed."""
+    """This version does not know the entry's kind or format. The replica stops and needs an upgrade."""
 
 
 class CorruptImage(Exception):
@@ -29,7 +29,7 @@ class Image(Protocol):
     """A frozen state that is being written to a snapshot."""
 
     def chunks(self) -> Iterator[bytes]:
-        """Yields the state in pieces of at most about 256 KiB (one oversized value may exceed it).
+        """Yields the state in chunks of at most about 256 KiB (one oversized value may exceed it).
 
         Each step takes at most a few ms. The caller takes one step in each turn.
         """
@@ -44,7 +44,7 @@ class Builder(Protocol):
     """A state that is being restored beside the current one."""
 
     def feed(self, chunk: bytes) -> None:
-        """Takes the next chunk. Raises CorruptImage."""
+        """Adds the next chunk to the state. Raises CorruptImage if the chunk is invalid."""
         ...
 
     def finish(self) -> None:
@@ -76,17 +76,17 @@ class StateMachine(Protocol):
         ...
 
     def role_changed(self, leading: bool) -> None:
-        """This replica starts to lead, with every entry of earlier terms applied, or stops leading."""
+        """Handles the start or end of leadership. It starts once all earlier terms' entries are applied."""
         ...
 
     def received(self, sender: int, data: bytes) -> None:
-        """Takes bytes that another replica's machine sent with `Group.send_payload` (touch samples)."""
+        """Handles bytes, such as touch samples, that another replica sent with `Group.send_payload`."""
         ...
 
     def turn(self) -> None:
-        """Runs when the owner has marked the group, and after unusual events. It may propose entries."""
+        """Does pending work and may propose entries. It runs after a mark, and after unusual events."""
         ...
 
     def close(self) -> None:
-        """The replica has stopped for good."""
+        """Shuts the machine down after its replica has stopped permanently."""
         ...

@@ -20,17 +20,14 @@ class GroupStatus:
     """One replica's current statistics.
 
     Attributes:
-        group: id of the group.
-        role: see Role.
-        term: current term.
-        leader: node id of the leader; None: not known.
-        commit_index, applied_index, last_index, durable_index, snapshot_index: positions in the
-            group's log, with snapshot_index <= applied_index <= commit_index.
-        has_quorum: a majority has confirmed the leader within the election timeout. A follower knows this
-            from the leader's heartbeats.
-        leader_changes: leaders seen since this process started.
-        log_bytes: bytes of entries held in memory.
-        stopped_because: why the role is STOPPED; otherwise empty.
+        leader: The leader's node id, or None if it is unknown.
+        commit_index, applied_index, last_index, durable_index, snapshot_index: Positions in the group's log,
+            with snapshot_index <= applied_index <= commit_index.
+        has_quorum: Whether a majority has confirmed the leader within the election timeout. A follower knows
+            this from the leader's heartbeats.
+        leader_changes: The number of leaders seen since this process started.
+        log_bytes: The size of the entries held in memory.
+        stopped_because: Why the role is STOPPED, or empty if it is not.
     """
 
     group: int

@@ -1,1 +1,1 @@
-"""One replica of one shard around its state machine: reads, writes, watches, and the tasks of a leader."""
+"""One replica of a shard: the reads, writes, watches and leader tasks around its state machine."""

@@ -1,4 +1,4 @@
-"""What the parts of a shard (writes, reads, leader tasks) see of it."""
+"""The interface through which a shard's writes, reads and leader tasks access the shard."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from holdfast_node.raft_group import Driver
 from holdfast_node.shard.hot_keys import HotKeys
 
 FilterPage = Callable[[bytes, Page, int, int], Page]
-"""Filters a scan's page: (its search, the page, the group's time, where a key starts in a place).
+"""A function that filters one page of a scan.
 
-It raises HoldfastError if the search is invalid.
+It takes the scan's search, the page, the group's time, and the offset at which the key starts in a place. It
+raises HoldfastError if the search is invalid.
 """
 
 
 class ShardContext(Replica, Protocol):
-    """The shard, once it has its group: shard.Shard."""
+    """A shard that has been attached to its Raft group. Implemented by `shard.Shard`."""
 
     @property
     def cluster_level(self) -> int: ...
@@ -45,18 +46,21 @@ class ShardContext(Replica, Protocol):
     def filter_page(self) -> FilterPage: ...
     @property
     def moved(self) -> HoldfastError | None:
-        """Why a sealed shard refuses operations; None: it serves them."""
+        """The error with which a sealed shard refuses operations, or None if it still serves them."""
         ...
 
     def time_ms(self) -> int:
-        """The group's clock now. It also runs while no entry is applied."""
+        """Returns the group's current time, which advances even while no entry is applied."""
         ...
 
     @property
     def stamp_ms(self) -> Callable[[], int]:
-        """As `time_ms`, but at least the wall clock while the voters' time is not known."""
+        """Returns the group's time, or the wall clock if that is later and the voters' time is unknown."""
         ...
 
     def latest_ms(self) -> int:
-        """As `time_ms`, but never behind the wall clock, as that is after a restart without a leader."""
+        """Returns the later of the group's time and the wall clock.
+
+        The group's time is behind after a restart without a leader.
+        """
         ...

@@ -11,13 +11,13 @@ from typing import Generic, Protocol, TypeVar
 
 
 class Due(Protocol):
-    """Something with a deadline (monotonic seconds)."""
+    """An item with a deadline, in monotonic seconds."""
 
     @property
     def deadline(self) -> float: ...
 
     def late(self) -> None:
-        """Called when the deadline has passed, after the item was removed."""
+        """Handles a missed deadline. The item has already been removed."""
         ...
 
 
@@ -26,7 +26,7 @@ _NEVER = float("inf")
 
 
 class Deadlines(Generic[D]):
-    """Items that are waiting."""
+    """A set of waiting items that share one deadline timer."""
 
     __slots__ = ("_call_at", "_items", "_now", "_ring_at")
 
@@ -71,7 +71,7 @@ class Deadlines(Generic[D]):
         now = self._now()
         late = [item for item in self._items if item.deadline <= now]
         for item in late:
-            if item in self._items:  # the previous one may have ended it
+            if item in self._items:  # the previous item's callback may have ended this one
                 del self._items[item]
                 item.late()
         earliest = min((item.deadline for item in self._items), default=_NEVER)

@@ -50,7 +50,7 @@ _REASONS: dict[type[RaftError], Reason] = {
 
 
 def not_leader(entry: MapEntry, leader: int | None) -> HoldfastError:
-    """This replica is not the leader. The error names the leader if it is known."""
+    """Returns a NOT_LEADER error, which names the leader if it is known."""
     address = entry.address_of(leader) if leader is not None else None
     who = f"the leader is node {leader} at {address}" if address else "no leader is known here"
     message = f"this replica of {group_text(entry.group, entry.namespace)} is not the leader; {who}"
@@ -58,12 +58,12 @@ def not_leader(entry: MapEntry, leader: int | None) -> HoldfastError:
 
 
 def stopped(group: RaftGroup) -> HoldfastError:
-    """This replica has stopped for good."""
+    """Returns the error for a replica that has stopped permanently."""
     return error(Reason.STOPPED, f"this replica has stopped: {group.stopped}")
 
 
 def deadline_passed(what: str, outcome: Outcome = Outcome.REFUSED) -> HoldfastError:
-    """The caller's deadline has passed. what: what had not happened yet."""
+    """Returns a DEADLINE error saying that the deadline passed before `what` happened."""
     return error(Reason.DEADLINE, f"the deadline passed before {what}", outcome=outcome)
 
 
@@ -91,12 +91,12 @@ class CircuitBreaker:
         self.entry = entry
         self._clock = clock
         self.open_since: float | None = None
-        # The number of leader changes when it opened. If it differs later, this is another loss of the
-        # quorum.
+        # The number of leader changes when the circuit opened. If it differs later, the quorum has been lost
+        # again.
         self._leader_changes = 0
 
     def refusal(self) -> HoldfastError:
-        """The error for an operation that needs a confirmed leader."""
+        """Returns the error for an operation that needs a confirmed leader."""
         group = self._group
         if group.stopped:
             return stopped(group)

@@ -28,12 +28,12 @@ ROUNDING_MS = 1.0
 
 
 def median(values: Sequence[float]) -> float:
-    """The middle value. With an even number the lower one, so that a single fast clock has no influence."""
+    """Returns the median, rounding down to the lower value so that one fast clock has no influence."""
     return sorted(values)[(len(values) - 1) // 2]
 
 
 def majority_agrees(offsets_ms: Sequence[float], voters: int) -> bool:
-    """Whether a majority of all voters has a clock within AGREEMENT_MS of the median."""
+    """Returns whether a majority of all voters have clocks within AGREEMENT_MS of the median."""
     if not offsets_ms:
         return False
     middle = median(offsets_ms)
@@ -46,44 +46,50 @@ class GroupClock:
     __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term", "has_agreed")
 
     def __init__(self) -> None:
-        self._offset_ms: float | None = None  # of the voters' time
+        self._offset_ms: float | None = None  # the offset of the voters' time
         # The slow clock continues from the latest time that the group is known to have reached.
         self._slow_ms = self._slow_at = 0.0
         self._term = 0
         self.has_agreed = False
-        """Whether it has seen a majority agree. Until then it may be far behind."""
+        """Whether a majority of clocks has ever agreed. Until then this clock may be far behind."""
 
     @property
     def is_set(self) -> bool:
-        """Whether it has learned the voters' time. Otherwise it lacks the time that the node was down."""
+        """Whether the voters' time is known. Until then the clock omits the node's downtime."""
         return self._offset_ms is not None
 
     def seen(self, stamp_ms: float, now: float) -> None:
-        """The group has reached this time. An entry that is applied late does not set the clock back."""
+        """Records that the group has reached this time. A late entry does not set the clock back."""
         if stamp_ms > self._slow(now):
             self._slow_ms, self._slow_at = stamp_ms, now
 
     def follow(self, stamp_ms: int, now: float, term: int) -> None:
-        """As `seen`, for the stamp of another node. A leader that has restarted may know an earlier time."""
+        """Records a stamp that another node issued.
+
+        A new term resets the slow clock, because a leader that has restarted may know an earlier time.
+        """
         if term != self._term:
             self._term, self._slow_ms = term, 0.0
         self.seen(stamp_ms, now)
 
     def estimate(self, now: float) -> int:
-        """The present stamp as far as this replica knows. 0: it knows nothing."""
+        """Returns this replica's estimate of the current stamp, or 0 if it has none."""
         slow_ms = self._slow_ms and self._slow_ms + (now - self._slow_at) * SLOW_MS_PER_S  # `_slow`
         if self._offset_ms is not None and (voters_ms := 1000 * now + self._offset_ms) > slow_ms:
             return int(voters_ms)
         return int(slow_ms)
 
     def ahead_ms(self, now: float) -> int:
-        """How far it is ahead of the voters' time."""
+        """Returns how far this clock is ahead of the voters' time."""
         if self._offset_ms is None:
             return 0
         return max(0, int(self._slow(now) - 1000 * now - self._offset_ms))
 
     def steer(self, now: float, offsets_ms: Sequence[float], voters: int) -> bool:
-        """Takes the known wall clocks of the voters, with our own. False: they are no majority."""
+        """Adjusts the clock to the known wall clocks of the voters, including our own.
+
+        Returns False if the known clocks are not a majority.
+        """
         if len(offsets_ms) <= voters // 2:
             return False
         if self._offset_ms is not None:

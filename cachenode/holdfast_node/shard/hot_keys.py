@@ -2,7 +2,7 @@
 
 One operation in SAMPLE_EVERY is counted, in a table of bounded size (Misra and Gries, 1982), for WINDOW_S at
 a time. Every key with more than 1 / COUNTERS of the samples stays in the table. So a key that becomes hot is
-known after at most two windows. Reads no clock: `now` is monotonic seconds.
+known after at most two windows. The module reads no clock: `now` is monotonic seconds.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from holdfast_node.cache.op import Op
 SAMPLE_EVERY: Final = 16
 COUNTERS: Final = 128
 WINDOW_S: Final = 0.4
-SAMPLES_MIN: Final = 3  # fewer are chance
+SAMPLES_MIN: Final = 3  # fewer samples may be chance
 HOT_PER_S: Final = 500
-"""Clients learn of keys that are read so often."""
+"""The read rate from which a key is reported to clients as hot."""
 
 
 class HotKeys:
-    """For the reads or for the writes of a replica. Keys are places.
+    """Tracks the most frequent keys, given as places, among a replica's reads or writes.
 
     Attributes:
-        hot: those above HOT_PER_S in the last window.
+        hot: The keys that reached HOT_PER_S in the last window.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class HotKeys:
             self._counts = {other: count - 1 for other, count in counts.items() if count > 1}
 
     def rates(self, now: float) -> dict[bytes, int]:
-        """Operations per second in the last window."""
+        """Returns each key's estimated operations per second in the last window."""
         self._end_window(now)
         return self._rates
 
@@ -67,7 +67,7 @@ class HotKeys:
 
 
 def row_keys(ops: Sequence[Op]) -> list[bytes]:
-    """One key for each row: the first of a transaction, b'' for a range."""
+    """Returns one key per item: the first key for a transaction, and b'' for a range."""
     keys: list[bytes] = []
     for op in ops:
         if op.key:

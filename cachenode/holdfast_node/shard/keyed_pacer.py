@@ -1,16 +1,17 @@
-"""Slows down writes with idempotency keys before they are proposed, so that a burst cannot block the others.
+"""Paces writes with idempotency keys before they are proposed, so that a burst blocks no one else.
 
 A frame passes immediately while record_budget.py has credit. Otherwise it waits in a *lane*, and the lanes
 share the credit equally in bytes (fair queueing). A leader knows a caller only by its user, and without
-access control all callers are one user. So each user has a lane for each size of frame: a single write passes
-the rows of a bulk load, and a small answer passes large ones.
+access control all callers are one user. Each user therefore has a lane for each frame size, so that a single
+write overtakes a bulk load, and a small response overtakes large ones.
 
 Invariants:
-- A frame that waits is started or refused once, within WAIT_SHARE of its time. A refused one has no effect.
-- Frames wait only at a leader that serves. Otherwise they are started, and the shard refuses them.
-- Frames may pass each other. They hold only unary calls, which have no order.
+- A waiting frame is started or refused once, within WAIT_SHARE of its timeout. A refused frame has no effect.
+- Frames wait only at a serving leader. Elsewhere they are started, and the shard refuses them.
+- Frames may overtake each other. They hold only unary calls, which have no order.
 
-Callbacks on the node's loop thread, no asyncio. See docs/design/state-machine.md#pacing.
+The module uses callbacks on the node's loop thread instead of asyncio. See
+docs/design/state-machine.md#pacing.
 """
 
 from __future__ import annotations
@@ -37,14 +38,18 @@ QUIET_PARTS: Final = 16
 TICK_S: Final = 0.02
 WAIT_SHARE: Final = 0.5
 WAITING_MAX: Final = 4096
-"""Operations. Beyond it only lanes below their share take more, and beyond twice as many none does.
+"""The number of waiting operations beyond which only lanes below their share accept more.
 
-What waits here counts against the room of two nodes, which other requests need too.
+No lane accepts more beyond twice this number. Waiting operations use up capacity on two nodes, which other
+requests need too.
 """
 SWEEP_S: Final = 0.5
 SWEEP_SESSIONS_MAX: Final = 256
 SWEEP_RECORDS_MIN: Final = 8
-"""A sweep prolongs its session, which for fewer records would cost about as much room as it frees."""
+"""The fewest expired records that are worth a sweep.
+
+A sweep prolongs its session, which for fewer records would cost about as much space as it frees.
+"""
 RECENT_S: Final = 10.0
 _SWEEP: Final = "sweep"
 _TOO_FAST: Final = error(
@@ -56,7 +61,7 @@ _TOO_FAST: Final = error(
 
 
 class _Frame(NamedTuple):
-    """A frame that waits. The one that would be refused first has the first turn in its lane."""
+    """A waiting frame. Within a lane, the frame that would be refused soonest goes first."""
 
     refused_at: float
     number: int
@@ -68,7 +73,11 @@ class _Frame(NamedTuple):
 
 @dataclass(order=True, slots=True)
 class _Lane:
-    """The frames of one user and size. turn: the `KeyedPacer._served` at which its next frame is due."""
+    """The waiting frames of one user and size class.
+
+    Attributes:
+        turn: The value of `KeyedPacer._served` at which the lane's next frame is due.
+    """
 
     turn: float
     name: tuple[bytes, int]
@@ -94,11 +103,14 @@ class KeyedPacer:
         self._slowed_at = -math.inf
 
     def has_slowed_lately(self) -> bool:
-        """Whether a write has had to wait within RECENT_S."""
+        """Returns whether a write has had to wait within the last RECENT_S."""
         return self._shard.clock.monotonic() < self._slowed_at + RECENT_S
 
     def admits(self, session: bytes, ops: Sequence[Op]) -> bool:
-        """Whether a frame of any session may be proposed now. Ask once; if not, pass it to `hold`."""
+        """Returns whether a frame may be proposed now, and charges the budget if necessary.
+
+        Call this once per frame, for any kind of session. If it returns False, pass the frame to `hold`.
+        """
         if not session.startswith(IDEMPOTENT) or self._shard.state.sessions.byte_count < self._quiet_bytes:
             return True
         size_bytes = record_bytes(self._shard.state, session, ops)
@@ -114,7 +126,7 @@ class KeyedPacer:
         start: Callable[[], object],
         refuse: Callable[[HoldfastError], None],
     ) -> None:
-        """Calls `start` when it is the frame's turn, or `refuse`. Either may be before this returns."""
+        """Queues a frame, and calls either `start` or `refuse`, possibly before returning."""
         now = self._slowed_at = self._shard.clock.monotonic()
         size_bytes = record_bytes(self._shard.state, session, ops)
         name = session, size_bytes.bit_length() // 2  # sizes within a factor of four

@@ -1,4 +1,4 @@
-"""Decides when a replica is too far behind for watches, which then belong at another one."""
+"""Decides when a replica is so far behind that its watches should move to another replica."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_node.raft_group import Driver, RaftGroup
 
 BEHIND_TIMEOUTS: Final = 3.3
-"""Of the longest election timeouts, so 2 s by default. An election takes less."""
+"""The tolerated lag, in maximum election timeouts (2 s by default). An election takes less."""
 SLOW_DISK_TIMEOUTS: Final = 0.7
-"""The same for a follower whose disk lags.
+"""The tolerated lag of a follower with a slow disk, in maximum election timeouts.
 
-Its leader sends only so many entries that it has not synced. So it would stall its watches before each sync,
-and yet catch up within BEHIND_TIMEOUTS.
+The leader limits how many unsynced entries it sends. Such a follower would therefore stall its watches before
+each sync, and yet catch up within BEHIND_TIMEOUTS.
 """
 
 
 class Lag:
-    """How far one replica is behind. A new one counts as current."""
+    """Tracks how far one replica is behind. A new replica counts as current."""
 
     def __init__(self, group: RaftGroup, clock: Clock, driver: Driver) -> None:
         self._driver = driver
@@ -29,7 +29,11 @@ class Lag:
         self._current_at = clock.monotonic()
 
     def refusal(self) -> HoldfastError | None:
-        """LAGGING if the replica has a leader, so that another one can serve. NO_QUORUM if it has none."""
+        """Returns the error for watches if the replica is too far behind, or None.
+
+        The reason is LAGGING if the replica has a leader, so that another replica can serve, and NO_QUORUM if
+        it has none.
+        """
         if self._group.refuses_entries():
             return error(Reason.LAGGING, "the disk of this replica hangs: watch at another one")
         now, age_ms = self._clock.monotonic(), self._group.age_ms()

@@ -1,4 +1,4 @@
-"""What the leader of a shard proposes on its own: expiry, eviction, policy and feature level.
+"""The entries that a shard's leader proposes on its own: expiry, eviction, policy and level.
 
 It also provides the stamps of all entries, from the group's clock. eviction/driver.py chooses the entries of
 eviction, and proposes them here.
@@ -37,7 +37,7 @@ from holdfast_node.shard.group_clock import GroupClock
 # All times are in seconds.
 STEER_EVERY = 1.0
 STEER_RETRY = 0.02
-# Keys that expire within this time share an entry. Well below the promised 100 ms.
+# Keys that expire within this interval share an entry. It is well below the promised 100 ms.
 EXPIRE_EVERY = 0.02
 RETRY_AFTER = 0.1
 # How long an entry may wait for its outcome before another of its kind is proposed.
@@ -47,10 +47,8 @@ _POLICY, _EXPIRE, _LEVEL = "policy", "expire", "level"
 
 
 class LeaderTasks:
-    """See the module docstring."""
-
     def __init__(self, shard: ShardContext, policy: Policy | None) -> None:
-        """policy: the namespace's configured policy; None: keep the one in the state."""
+        """Starts with the namespace's configured `policy`, or keeps the state's policy if it is None."""
         self._shard = shard
         self._group = shard.group
         self._clock = shard.clock
@@ -69,9 +67,9 @@ class LeaderTasks:
         self._in_flight: dict[str, object] = {}
         self._policy_holds = 0
         self.are_settled = False
-        """The latest turn found nothing that must precede a write, and nothing has asked for a turn since."""
+        """Whether the last turn left nothing that must precede a write, and no turn was requested since."""
         self.confirmed_epoch = 0
-        """The log has the settings of this epoch or of a later one; see `confirm_policy`."""
+        """The epoch whose settings, or later ones, are known to be in the log. See `confirm_policy`."""
         self._asked_epoch = 0
         self._on_confirmed: Callable[[], None] = lambda: None
         if policy is not None:
@@ -83,7 +81,7 @@ class LeaderTasks:
         return self._steered
 
     def want_policy(self, policy: Policy | None) -> None:
-        """The namespace's configured policy has changed."""
+        """Records a change of the namespace's configured policy, and schedules a turn if needed."""
         before, self._policy = self._policy, policy
         self.are_settled = False
         if before is None or policy is None or policy != before._replace(epoch=policy.epoch):
@@ -94,26 +92,35 @@ class LeaderTasks:
             self.request_turn_at(self._clock.monotonic())
 
     def confirm_policy(self, epoch: int, done: Callable[[], None]) -> None:
-        """Raises `confirmed_epoch` to this one as soon as that is true, and calls the latest `done`."""
+        """Raises `confirmed_epoch` to `epoch` once the log has its settings, and then calls `done`.
+
+        Only the callback for the highest requested epoch is called.
+        """
         if epoch > self._asked_epoch:
             self._asked_epoch, self._on_confirmed = epoch, done
             self.are_settled = False
             self.request_turn_at(self._clock.monotonic())
 
     def wanted_policy(self) -> Policy:
-        """The policy that the state should have now, with the state's epoch."""
+        """Returns the policy that the state should have now, with the state's epoch."""
         shard = self._shard
         return wanted_policy(self._configured(), shard.memory_bound, shard.slices.sizes())
 
     def _configured(self) -> Policy:
-        """The namespace's policy. The state's if that is newer: this node may have missed `--noevict`."""
+        """Returns the namespace's configured policy, or the state's policy if that is newer.
+
+        This node may have missed a change such as `--noevict`.
+        """
         inputs = self._policy, self._shard.state.policy
-        if inputs != self._chosen_from:  # each turn of a leader asks
+        if inputs != self._chosen_from:  # cached, because a leader calls this in every turn
             self._chosen_from, self._chosen = inputs, _chosen_policy(*inputs)
         return self._chosen
 
     def holding_policy(self, done: ProposalDone) -> ProposalDone:
-        """Proposes no policy until the result is called: it would undo the slice that a restore grows."""
+        """Wraps `done`, and suspends policy proposals until the wrapper is called.
+
+        A policy entry would undo the slice that a restore grows.
+        """
         self._policy_holds += 1
 
         def release(outcome: Applied | RaftError) -> None:
@@ -124,14 +131,14 @@ class LeaderTasks:
         return release
 
     def estimated_ms(self) -> int:
-        """The group's clock now, and so the stamp of an entry that is proposed now."""
+        """Returns the group's current time, which is the stamp of an entry proposed now."""
         now = self._clock.elapsed()
         if now >= self._steer_at:  # a follower has no timer for this
             self._steer(now)
         return self.stamps.estimate(now)
 
     def client_stamp_ms(self) -> int:
-        """The stamp from which clients count their deadlines.
+        """Returns the stamp from which clients count their deadlines.
 
         A replica that does not know the voters' time yet (it is new, or was down) returns at least its wall
         clock. With an old stamp the client's writes would be refused as too late.
@@ -151,7 +158,7 @@ class LeaderTasks:
             self._shard.request_turn()
 
     def applied(self, stamp_ms: int, term: int) -> None:
-        """An entry was applied."""
+        """Advances the group's clock after an entry is applied, and schedules any work that is now due."""
         if not self._group.is_leader:
             self.stamps.follow(stamp_ms, self._clock.elapsed(), term)
             if self.eviction.hits or self.eviction.misses:  # the leader is choosing victims
@@ -170,7 +177,7 @@ class LeaderTasks:
     # ---- the turn ------------------------------------------------------------
 
     def turn(self) -> bool:
-        """Runs the tasks that are due. True: this replica leads and may stamp entries now."""
+        """Runs the tasks that are due. Returns True if this replica leads and may stamp entries now."""
         now = self._clock.monotonic()
         self.are_settled = False
         if not self._group.is_leader:
@@ -197,7 +204,7 @@ class LeaderTasks:
             self.are_settled = policy == state.policy and state.level >= level and not follows_writes
         expire_at = self._expire(now, state.next_expiry())
         eviction_at = self.eviction.propose_samples(now)
-        # One timer, for the earliest time. A timer for each far deadline would pile up, one every second.
+        # Only the earliest time gets a timer. Timers for distant deadlines would pile up, one every second.
         next_second = now // 1 + 1  # the same for all shards of the node, so they share a turn
         self.request_turn_at(min(next_second, expire_at, eviction_at))
         return True
@@ -234,7 +241,7 @@ class LeaderTasks:
         return _NEVER
 
     def may_propose(self, kind: str) -> bool:
-        """False: an entry of this kind is outstanding, or the proposal window is full."""
+        """Returns False if an entry of this kind is outstanding or the proposal window is full."""
         return kind not in self._in_flight and self._group.can_propose()
 
     def propose(
@@ -283,7 +290,7 @@ class LeaderTasks:
 
 
 def _chosen_policy(policy: Policy | None, present: Policy) -> Policy:
-    """See `LeaderTasks._configured`."""
+    """Returns `policy` with the epoch of `present`, or `present` if `policy` is missing or older."""
     if policy is None or policy.epoch < present.epoch:
         return present
     return policy._replace(epoch=present.epoch)

@@ -1,4 +1,4 @@
-"""What a replica tells about itself and its state along with its results."""
+"""The metadata about a replica and its state that accompanies its results."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ Span = tuple[bytes, bytes]
 
 
 class Origin(Struct, frozen=True, gc=False):
-    """The replica and the state that some results come from. The fields are those of holdfast.v1.Answers.
+    """The replica and state that some results come from, with the fields of holdfast.v1.Answers.
 
     Attributes:
-        span, group: of the shard, for the session token. The group is 0 if no state was read or written.
-        age_ms: None if it is not known.
+        span, group: Identify the shard for the session token. The group is 0 if no state was read or written.
+        age_ms: The age of the state, or None if it is unknown.
     """
 
     node: int
@@ -28,5 +28,5 @@ class Origin(Struct, frozen=True, gc=False):
 
     @property
     def token_entry(self) -> TokenEntry:
-        """What a session has seen after these results."""
+        """The token entry that records what a session has seen after these results."""
         return TokenEntry(*self.span, self.group, self.applied_index)

@@ -31,10 +31,11 @@ class PlannedFreezes:
     def plan(
         self, group: RaftGroup, index: int, deadline: float, done: Callable[[Frozen | None], None]
     ) -> None:
-        """Calls `done` once: with the state at `index`, or at the present index if that one has passed.
+        """Calls `done` once with the state at `index`, or with the current state if `index` has passed.
 
-        If `index` is not applied by the deadline, the state is frozen as it is then. None: a snapshot has
-        replaced the state, which skipped the index; or the replica has stopped, and its state is not whole.
+        If `index` is not applied by the deadline, the state is frozen as it is then. `done` receives None if
+        a snapshot has replaced the state and so skipped the index, or if the replica has stopped and its
+        state is incomplete.
         """
         self._waiting[done] = index
         self._update()
@@ -53,7 +54,7 @@ class PlannedFreezes:
             group.wait_applied(index, deadline, reached)
 
     def take(self, entry: int) -> None:
-        """Freezes for everyone who wants an index below `entry`, which is applied next."""
+        """Freezes the state for every waiter whose index is below `entry`, which is applied next."""
         for done, index in list(self._waiting.items()):
             if index < entry:
                 self._finish(done, index)

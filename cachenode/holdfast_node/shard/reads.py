@@ -15,7 +15,7 @@ Every read goes through these steps. Only step 2 depends on the level.
      LINEARIZABLE (on the leader, or if the client allows it with or_linearizable) or is refused.
    - ANY: no wait.
 3. It waits for the writes of its own frame that name the same keys (`after`).
-4. Its owner takes the values in chunks, when it has room. Values may be large and clients slow, so a waiting
+4. Its owner takes the values in chunks, as space allows. Values may be large and clients slow, so a waiting
    read holds keys but no values. Each chunk shows the state at the moment when it is taken.
 
 Invariants:
@@ -25,7 +25,7 @@ Invariants:
 - A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
 - A read is passed to its `on_settled` exactly once, by its deadline. Its errors are always *refused*.
 
-Callbacks on the node's loop thread, no asyncio: the simulator runs the same code.
+The code uses loop-thread callbacks, not asyncio, so that the simulator can run it.
 Source: docs/design/replication.md#reads; Raft thesis 6.4.
 """
 
@@ -80,7 +80,7 @@ Results = list[OpResult | HoldfastError]
 
 
 def patience_until(now: float, deadline: float) -> float:
-    """When a replica that is behind passes a read on."""
+    """Returns the time at which a lagging replica stops waiting and passes a read on."""
     return now + min(PATIENCE_S_MAX, (deadline - now) * PATIENCE_SHARE)
 
 
@@ -93,16 +93,16 @@ class PrecedingWrites(Protocol):
 
 
 class Read(Struct, eq=False):
-    """The reads of one batch at one shard and level. They wait, and then they are ready or refused.
+    """The reads of one batch at one shard and level. They wait until they are ready or refused.
 
     Attributes:
-        batch: whatever its owner knows it by.
-        after: the writes of that batch which it must see.
-        outcome: the refusal of the operations that have no results; None: there is none.
-        at: how many of `ops` have had their results.
-        large: how many at the end of `ops` are known to need memory for their results.
-        deadline, ends_at: how long it waits for its read round, and in all. Monotonic seconds.
-        age_ms, age_checked_at: of a BOUNDED read: the latest check of the state's age.
+        batch: An opaque value by which the owner identifies the read.
+        after: The writes of the same batch that the read must see.
+        outcome: The error for the operations that have no results, if they were refused.
+        at: The number of `ops` whose results have been returned.
+        large: The number of operations at the end of `ops` that are known to need memory for their results.
+        deadline, ends_at: The deadlines of the read round and of the whole read, in monotonic seconds.
+        age_ms, age_checked_at: The result and time of the latest age check of a BOUNDED read.
     """
 
     batch: Any
@@ -125,7 +125,7 @@ class Read(Struct, eq=False):
     age_checked_at: float = 0.0
 
     def done(self, index: int | RaftError, /) -> None:
-        """Its read round has ended, with the index that must be applied or with a failure."""
+        """Handles the end of the read round, given the index that must be applied or an error."""
         self.shard.reads.end_round(self, index)
 
     def late(self) -> None:
@@ -155,7 +155,7 @@ class Reads:
         self.misses = 0
         self.lease_reads = 0
         self._is_sampled = False
-        self._sampled_at = -1  # the applied index for which that was decided
+        self._sampled_at = -1  # the applied index at which `_is_sampled` was decided
 
     def start(self, read: Read, bound_ms: int, or_linearizable: bool, now: float) -> None:
         """Lets the read wait for a state that is fresh enough. It may be settled before this returns."""
@@ -205,14 +205,17 @@ class Reads:
         return False
 
     def _level_for(self, token: Token) -> Level:
-        """The level of a SESSION read. No other replica could help a leader that is behind the token."""
+        """Returns the level at which to serve a SESSION read.
+
+        A leader that is behind the token reads LINEARIZABLE, because no other replica could help.
+        """
         if not self._group.is_leader:
             return _SESSION
         needed = token.needed(*self._span, self._entry.group)
         return _LINEARIZABLE if needed is None or needed > self._group.applied_index else _SESSION
 
     def _may_be_late(self, bound_ms: int, or_linearizable: bool) -> bool:
-        """Whether to use a barrier, because such a bound has just passed while an answer was waiting."""
+        """Returns whether to use a barrier, because a waiting response recently exceeded such a bound."""
         return (
             bound_ms <= self._missed_bound_ms
             and self._clock.monotonic() < self._missed_at + MISSED_BOUND_S
@@ -220,13 +223,13 @@ class Reads:
         )
 
     def close(self, why: HoldfastError) -> None:
-        """Refuses all waiting reads. No value is read any more."""
+        """Refuses all waiting reads and prevents any further lookups."""
         self._closed = why
         for read in self._under_way.take_all():
             self.refuse(read, why)
 
     def refuse(self, read: Read, why: HoldfastError) -> None:
-        """Ends a read without an answer."""
+        """Ends a read with an error, unless it is already settled."""
         if read.settled_at is None:
             read.outcome, read.after = why, None
             self._ready(read)
@@ -258,14 +261,18 @@ class Reads:
         self._group.wait_applied(index, until, applied)
 
     def _wait_for_expiry(self, read: Read, until: float, since: float | None = None) -> None:
-        """Serves a confirmed read. since: when it began to wait for a stamp, by `Clock.elapsed`."""
+        """Marks a confirmed read as ready once an applied stamp covers any of its keys that are overdue.
+
+        `since` is when the read began to wait for a stamp, by `Clock.elapsed`.
+        """
         if read.settled_at is not None:
             return
         state = self._shard.state
         if (earliest_ms := state.next_deadline()) is not None:
             now = self._clock.elapsed()
             since = now if since is None else since
-            # Not a fixed time: a replica that has just started may not know the group's clock yet.
+            # This is recomputed each time, because a replica that has just started may not know the group's
+            # clock yet.
             due_ms = self._shard.stamp_ms() - int(1000 * (now - since))
             due_ms -= 0 if self.strict_ttl else EXPIRY_GRACE_MS
             if earliest_ms <= due_ms and state.stamp_ms < due_ms and state.is_due(read.ops, due_ms):
@@ -305,7 +312,7 @@ class Reads:
         self._group.wait_applied(needed, patience, applied)
 
     def _ready(self, read: Read) -> None:
-        """The state is fresh enough. Only the writes of the read's own frame may still be outstanding."""
+        """Settles a read as soon as the preceding writes of its own frame have settled."""
         if read.settled_at is not None:
             return
         if read.after is not None and not read.after.settled:
@@ -322,9 +329,10 @@ class Reads:
     # ---- values ------------------------------------------------------------
 
     def take(self, read: Read, room: int, within: bool = False) -> Taken | HoldfastError:
-        """Returns the results of the next operations of a ready read, or why the rest is refused.
+        """Returns the results of the next operations of a ready read, or the error for the rest.
 
-        They end with the value that fills `room`. With `within` they end before that value, and may be none.
+        The results end with the value that fills `room`. With `within` they end before that value, and may be
+        empty.
         """
         shard, group, level = self._shard, self._group, read.level
         refusal, now = self._closed, self._clock.monotonic()
@@ -382,7 +390,7 @@ class Reads:
         return ops, results, origin, size if are_hits else None
 
     def _count(self, ops: list[Op], results: Results, hits: int, origin: Origin) -> None:
-        """hits: those of single Gets."""
+        """Counts hits and misses, and samples the reads. `hits` covers only single-key Gets."""
         traffic, misses, now_ms = self._shard.traffic, 0, origin.stamp_ms
         if hits < len(ops):
             misses = sum([op.kind == GET for op in ops]) - hits
@@ -404,9 +412,9 @@ class Reads:
                 self._eviction.note_reads(ops, results)
 
     def _age_ms(self, read: Read) -> int | None:
-        """Of the replica, for a read that is not linearizable."""
+        """Returns the age of the replica's state for a non-linearizable read, or None if it is unknown."""
         if read.level is _BOUNDED:
-            return read.age_ms  # as checked: computed again it could be a millisecond above the bound
+            return read.age_ms  # a recomputed age could be a millisecond above the bound
         if self._shard.moved is not None:  # other groups accept writes that this one does not see
             return None
         # After a restart `age_ms` relies on the wall clock, which may have been changed. Only ANY accepts it.
@@ -414,7 +422,10 @@ class Reads:
         return None if age_ms is None or age_ms > AGE_MS_MAX else age_ms
 
     def _check_age_again(self, read: Read, bound_ms: int, now: float) -> HoldfastError | None:
-        """The read may have waited long since the last check, for a write or for its receiver."""
+        """Returns an error if the state has become older than the bound.
+
+        The read may have waited a long time since the last check, for a write or for its receiver.
+        """
         if read.after is None and now - read.age_checked_at <= AGE_CHECK_VALID_S:
             return None
         age_ms = self._group.staleness_ms()
@@ -438,12 +449,12 @@ class Reads:
             return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
 
     def decide_sampling(self) -> None:
-        """Decides by how full the shard is whether reads are sampled. That holds until the next entry."""
+        """Decides from the shard's fullness whether to sample reads until the next entry is applied."""
         self._sampled_at = self._group.applied_index
         self._is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
 
     def _hide_at(self, level: Level) -> int:
-        """Keys whose deadline is at or before this time are hidden."""
+        """Returns the time at or before which a key's deadline hides the key from reads."""
         shard = self._shard
         state = shard.state
         mirror = state.policy.mirror
@@ -453,7 +464,7 @@ class Reads:
         return max(shard.stamp_ms(), state.stamp_ms) if is_copy else state.stamp_ms
 
     def _continue_scans_in_next_shard(self, ops: list[Op], results: Results) -> None:
-        """A scan whose range extends beyond this shard gets the shard's end as the start of its next page."""
+        """Makes each scan that extends beyond this shard continue at the shard's end."""
         end = self._entry.range.end
         for i, op in enumerate(ops):
             if op.kind in PAGED_KINDS and op.range is not None and (not op.range.end or op.range.end > end):
@@ -492,7 +503,10 @@ class Reads:
         return error(Reason.LAGGING, message, applied_index=self._group.applied_index)
 
     def _recovering(self) -> HoldfastError:
-        """Keys that were acknowledged may be missing here. A refusal is better than "no such key"."""
+        """Returns the error for a replica that is still catching up after a restart.
+
+        Acknowledged keys may be missing here, and an error is better than "no such key".
+        """
         refusal = self._circuit.refusal()
         if refusal.reason is Reason.NO_QUORUM:
             return refusal
@@ -507,7 +521,7 @@ class Reads:
 
 
 def _values_bytes(result: OpResult) -> int:
-    """Of a page or of columns."""
+    """Returns the size of the values in a page or in columns."""
     if result.page is not None:
         return result.page.examined_bytes or sum([len(item[1]) for item in result.page.items])
     if result.changes is not None:

@@ -1,14 +1,14 @@
-"""How many bytes of records the leader of a shard may add now for writes with idempotency keys.
+"""Limits how fast a shard's leader adds records for writes with idempotency keys.
 
 A record stays for RECORD_S, so a burst that filled the table would stop these writes for that long. Therefore
-half of the table is for bursts, and the other half is handed out evenly over RECORD_S: the *floor* rate.
+half of the table is for bursts, and the other half is handed out evenly over RECORD_S, at the *floor* rate.
 
 Invariant: the records of the last n seconds take at most half of the table plus n seconds of the floor rate,
-for every n up to RECORD_S. So there is always room for the floor rate, and a steady rate may fill the table.
-A small margin is taken from the burst.
+for every n up to RECORD_S. There is thus always capacity for the floor rate, and a steady rate may fill the
+table. A small margin is taken from the burst.
 
-It only advises the leader: `apply` enforces the table's limit. Where it does not know the age of some bytes,
-it takes them for new. See docs/design/state-machine.md#pacing.
+The budget only advises the leader; `apply` enforces the table's limit. Bytes of unknown age are treated as
+new. See docs/design/state-machine.md#pacing.
 """
 
 from __future__ import annotations
@@ -27,23 +27,26 @@ from holdfast_node.shard.context import ShardContext
 TABLE_BYTES: Final = limits.IDEMPOTENCY_TABLE_BYTES_MAX
 RECORD_S: Final = limits.IDEMPOTENCY_RECORD_MS / 1000
 REVIEW_S_MIN, REVIEW_S_MAX = 0.01, 1.0
-"""The credit is computed again when it runs short, within these intervals."""
+"""The intervals at which the credit is recomputed when it runs short, and when it does not."""
 SAVED_S: Final = 2.0
 """Seconds of the floor rate that can be saved up. Enough for the largest frame of a gateway."""
 MARGIN_S: Final = 1.0
 """Seconds of the floor rate that stay free in the table, for writes that are proposed and not applied."""
 DROP_S: Final = 1.0
-"""An expired record may stay this long until it is dropped."""
+"""How long an expired record may stay before it is dropped."""
 UNAPPLIED_S: Final = 5.0
-"""For this long an admitted write may still be on its way into the table."""
+"""How long an admitted write may take to reach the table."""
 GAP_S: Final = limits.IDEMPOTENCY_STEP_MS_MAX / 1000
-"""After so long without a review, another leader may have added records, or a pause has kept them young."""
+"""The time without a review after which the history is rebuilt from the table.
+
+By then another leader may have added records, or a pause may have kept them from ageing.
+"""
 SAMPLE_RECORDS: Final = 64
-"""The history is then read from the table, from one record in so many."""
+"""The sampling interval, in records, for rebuilding the history from the table."""
 
 
 def record_bytes(state: State, session_id: bytes, ops: Sequence[Op]) -> int:
-    """What these writes would add to the table if they succeeded now. A retry adds nothing."""
+    """Returns the bytes that these writes would add to the table now. A retry adds nothing."""
     session = state.sessions.table.get(session_id)
     total = REPEAT_SESSION_BYTES if session is None else 0
     for op in ops:
@@ -69,11 +72,11 @@ class RecordBudget:
         self._history: Counter[int] = Counter()  # bytes, by the monotonic second before which they were added
 
     def spend(self, size_bytes: int) -> bool:
-        """Takes these bytes from the credit. False: it is too small at present."""
+        """Deducts these bytes from the credit. Returns False if there is not enough credit yet."""
         now = self._shard.clock.monotonic()
         if now - self._reviewed_at >= (REVIEW_S_MAX if size_bytes <= self._credit else REVIEW_S_MIN):
             self._review(now)
-        if size_bytes > self._credit and self._credit < self._saved_bytes_max:  # a larger one leaves a debt
+        if size_bytes > self._credit and self._credit < self._saved_bytes_max:  # large sizes leave a debt
             return False
         self._credit -= size_bytes
         self._spent += size_bytes
@@ -96,7 +99,7 @@ class RecordBudget:
         self._reviewed_at = now
 
     def _room(self, held: int, now: float) -> float:
-        """The most that can be added now without breaking the invariant. held: the size of the table."""
+        """Returns how many bytes a table of `held` bytes can take without breaking the invariant."""
         history = self._history
         # Writes that failed are in the history, but not in the table.
         most = held + sum(size for second, size in history.items() if second + UNAPPLIED_S > now)
@@ -109,7 +112,10 @@ class RecordBudget:
         return room
 
     def _read_history(self, now: float) -> Counter[int]:
-        """It leaves out values, sessions and request ids, whose age is then unknown."""
+        """Rebuilds the history from a sample of the table's records.
+
+        Values, sessions and request ids are left out, so their age is unknown.
+        """
         history: Counter[int] = Counter()
         now_ms = self._shard.state.stamp_ms  # the time since then may not count for the records
         for end_ms in self._shard.state.sessions.sampled_ends_ms(SAMPLE_RECORDS):

@@ -54,13 +54,14 @@ logger = logging.getLogger(__name__)
 BATCH_BYTES = limits.WATCH_BATCH_BYTES
 # Keys in one page of a snapshot.
 PAGE_KEYS = 1000
-# A replaying watcher reads so many events of the history at a time, and holds its own copy of so many bytes.
+# A replaying watcher reads at most this many events of the history at a time, and copies this many bytes.
 REPLAY_EVENTS = 16 * 1024
 REPLAY_BYTES = limits.MIB
 # Previous values of a revision beyond this are left out, so that a message stays within gRPC's limit.
 PREVIOUS_BYTES_MAX = 2 * limits.MIB
-# Shards that were merged again have counted the same revisions, and a batch has whole revisions. One that
-# gRPC would refuse by default (4 MiB) ends the watch as COMPACTED; it could never get past it.
+# Shards that were merged again have used the same revision numbers, and a batch holds whole revisions. A
+# batch that gRPC would refuse by default (4 MiB) ends the watch as COMPACTED, because the watch could never
+# get past it.
 MERGED_BATCH_BYTES_MAX = 4 * limits.MIB - BATCH_BYTES
 # Bounds for the replays of one turn. A batch of many small events takes 2 to 3 ms.
 BATCHES_A_TURN = 32
@@ -72,17 +73,20 @@ MARK_EVERY = 5.0
 MARK_TICK = 0.25
 MARKS_A_TICK = 5000
 RETRY_AFTER_MS = 1000
-# Watchers that come to a replica which is behind leave at this pace, because in an outage they all return.
+# Watchers that join a lagging replica are sent away at this rate, because in an outage they all return.
 LATE_ENDS_A_TICK = 10
 
 assert MARKS_A_TICK * MARK_EVERY / MARK_TICK >= limits.WATCHERS_PER_NODE_MAX, "every watcher gets its marks"
 
 Encode = Callable[[Event, bool, bool], bytes]
-"""(event, with_previous, keys_only) -> the bytes of a holdfast.v1.Event."""
+"""A function that serializes (event, with_previous, keys_only) as a holdfast.v1.Event."""
 
 
 class WatchHub:
-    """See the module docstring. The shard calls `publish` after each entry and `turn` once a turn."""
+    """Delivers a shard's events to its watchers.
+
+    The shard calls `publish` after each entry, and `turn` once per turn.
+    """
 
     def __init__(
         self, group: int, source: Source, encode: Encode, *, budget: WatchBudget | None = None
@@ -96,11 +100,11 @@ class WatchHub:
         self._index: WatchIndex[Watcher] = WatchIndex()
         self._among: WatchIndex[Watcher] = WatchIndex()
         self._all: dict[Watcher, None] = {}
-        self._replaying: deque[Watcher] = deque()  # those whose receiver has room
+        self._replaying: deque[Watcher] = deque()  # watchers whose receiver has capacity
         self._marks: deque[tuple[float, Watcher]] = deque()  # when each watcher is due for a progress mark
         self._closed: HoldfastError | None = None
         self._replayed = 0  # bytes in this turn
-        self._ticks_behind = 0  # in a row
+        self._ticks_behind = 0  # consecutive ticks
 
     def __len__(self) -> int:
         return len(self._all)
@@ -124,19 +128,20 @@ class WatchHub:
         """Starts a watch. Its first batch is sent in the next turn.
 
         Args:
-            keys: a range inside the shard.
-            deliver: called with every batch, on the loop thread; must only queue it.
-            point: (group, revision) to resume at; None: from now, or after a snapshot if `or_snapshot`.
-            among: as in Op: which keys of `keys` are watched, in a hashed namespace.
-            or_snapshot: start with a snapshot if the events after the point are no longer kept.
-            needs_majority: as in WatchStart.
-            with_previous: as in WatchStart.
-            keys_only: as in WatchStart.
-            now: monotonic seconds, for progress marks.
-            room: shared by the watches of one receiver, in addition to the node's.
+            keys: A range inside the shard.
+            deliver: Called with every batch on the loop thread. It must only queue the batch.
+            point: The (group, revision) to resume at. With None the watch starts now, or with a snapshot if
+                `or_snapshot` is set.
+            among: In a hashed namespace, the keys within `keys` that are watched, as in `Op`.
+            or_snapshot: Whether to start with a snapshot if the events after the point are no longer kept.
+            needs_majority: Whether the watch ends if its snapshot cannot be proven current.
+            with_previous: Whether events include the previous value.
+            keys_only: Whether events omit values.
+            now: The monotonic time in seconds, for progress marks.
+            room: A replay limit that the watches of one receiver share, in addition to the node's limit.
 
         Raises:
-            HoldfastError: the watch is refused.
+            HoldfastError: The watch is refused.
         """
         self._refuse()
         rooms = (self.budget.room,) if room is None else (room, self.budget.room)
@@ -181,7 +186,7 @@ class WatchHub:
         return watcher.cursor
 
     def _is_ahead(self, group: int, revision: int) -> bool:
-        """Whether a point names changes that this replica has not applied."""
+        """Returns whether a point refers to changes that this replica has not applied."""
         if group != self._group:
             if group > self._group:
                 return True
@@ -193,7 +198,7 @@ class WatchHub:
         return revision > self._source.revision
 
     def _proven(self, watcher: Watcher, point: tuple[int, int], problem: HoldfastError | None) -> None:
-        """The replica is up to date, or `problem` explains why that is not known."""
+        """Starts or ends a watch whose point was ahead, once the freshness proof has finished."""
         if watcher.closed:
             return
         if problem is not None:
@@ -220,7 +225,10 @@ class WatchHub:
         self._source.prove(begin)
 
     def _position(self, watcher: Watcher, point: tuple[int, int]) -> bool:
-        """Places a watcher at a point. False: later events are gone, or the point is not in this history."""
+        """Places a watcher at a point.
+
+        Returns False if later events are gone, or if the point is not in this history.
+        """
         try:
             found = self._source.resume(*point)
         except CompactedError:
@@ -279,9 +287,10 @@ class WatchHub:
             self._source.request_turn()
 
     def tick(self, now: float, behind: HoldfastError | None = None) -> None:
-        """Sends progress marks to idle watchers: empty batches with a new resume point.
+        """Sends progress marks, which are empty batches with a new resume point, to idle watchers.
 
-        Call every MARK_TICK seconds. behind: why the live watchers should go to another replica.
+        Call this every MARK_TICK seconds. If the replica lags, `behind` is the error that sends the live
+        watchers to another replica.
         """
         self._ticks_behind = self._ticks_behind + 1 if behind is not None else 0
         if behind is not None and self._ticks_behind > 1:  # after a pause, heartbeats may be unread
@@ -299,14 +308,17 @@ class WatchHub:
                 self._deliver(watcher, [], revision)
 
     def _send_away(self, why: HoldfastError) -> None:
-        """A snapshot is completed first: this may be the last replica that is up."""
+        """Ends live watches so that they move to another replica.
+
+        A snapshot is completed first, because this may be the last replica that is up.
+        """
         live = (watcher for watcher in self._all if watcher.live)
         for watcher in list(live if self._ticks_behind == 2 else islice(live, LATE_ENDS_A_TICK)):
             watcher.cursor = max(watcher.cursor, self._source.revision)
             self._end(watcher, why)
 
     def reinstalled(self) -> None:
-        """A snapshot has replaced the state: live watchers replay its history from their position."""
+        """Makes live watchers replay the history after a snapshot has replaced the state."""
         for watcher in list(self._all):
             if watcher.live:
                 self._leave_live(watcher)
@@ -329,7 +341,7 @@ class WatchHub:
         self._closed = None
 
     def resume(self, watcher: Watcher) -> None:
-        """Queues a replaying watcher for the next turn if its receiver has room."""
+        """Queues a replaying watcher for the next turn if its receiver has capacity."""
         if not watcher.queued and watcher.has_room:
             watcher.queued = True
             self._replaying.append(watcher)
@@ -349,7 +361,7 @@ class WatchHub:
     def _fetch(self, watcher: Watcher) -> bool:
         """Fills the backlog from the history.
 
-        False: there is nothing to send, or the watch is live or has ended.
+        Returns False if there is nothing to send, or if the watch has become live or has ended.
         """
         watcher.then = None
         try:
@@ -424,7 +436,7 @@ class WatchHub:
             self._deliver(watcher, events, None, size)
 
     def _overtaken(self, watcher: Watcher) -> None:
-        """The next events of a replay are no longer kept. Starts a snapshot if nothing was delivered yet."""
+        """Ends a replay whose next events are gone, or switches to a snapshot if it may still do so."""
         if watcher.or_snapshot and not watcher.started:
             watcher.snapshot = SnapshotUnderWay(watcher.keys.start)
             watcher.line = self._group
@@ -494,7 +506,7 @@ class WatchHub:
         self._deliver_live(watcher, events, revision, size)
 
     def _deliver_live(self, watcher: Watcher, events: list[bytes], revision: int, size: int) -> bool:
-        """False: the watch has ended."""
+        """Delivers a batch to a live watcher unless it is too slow. Returns False if the watch ended."""
         pending = watcher.pending_bytes
         if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX:
             message = f"the receiver is too slow: {watcher.pending_bytes} bytes are queued for this watch"
@@ -540,7 +552,10 @@ class WatchHub:
 
 
 def _fill_backlog(watcher: Watcher, events: Iterable[Event]) -> tuple[int, int | None]:
-    """Takes whole revisions. Returns how many events it has read, and its last revision if more follow."""
+    """Fills the watcher's backlog with whole revisions, up to the replay limits.
+
+    Returns the number of events read and, if more events follow, the last revision read.
+    """
     keys, wants, shown = watcher.keys, watcher.wants, watcher.snapshot
     watcher.backlog = backlog = deque[Event]()
     count = size = revision = 0

@@ -6,7 +6,7 @@ There are three structures, by the kind of the watched range:
 - Any other range: blocks of neighbouring ranges. Each block knows its furthest end, so most blocks are
   skipped with one comparison.
 
-Invariant: `match` returns each watcher of a key exactly once. Pure: it knows nothing about events or
+Invariant: `match` returns each watcher of a key exactly once. The index knows nothing about events or
 delivery.
 """
 
@@ -24,7 +24,7 @@ BLOCK_RANGES_MAX = 128
 
 
 class _Block:
-    """Ranges that are neighbours by their start."""
+    """A group of ranges that are adjacent when sorted by start."""
 
     __slots__ = ("endless", "furthest", "ranges", "start")
 
@@ -40,7 +40,7 @@ class _Block:
 
 
 class WatchIndex(Generic[W]):
-    """Watchers by the range that they watch."""
+    """An index of watchers by the range that they watch."""
 
     def __init__(self) -> None:
         self._exact: dict[bytes, dict[W, None]] = {}
@@ -81,7 +81,7 @@ class WatchIndex(Generic[W]):
             self._remove_range(keys)
 
     def match(self, key: bytes) -> list[W]:
-        """All watchers of the key."""
+        """Returns all watchers of the key."""
         found: list[W] = []
         exact = self._exact.get(key)
         if exact is not None:
@@ -145,7 +145,7 @@ K = TypeVar("K")
 
 
 def _drop(table: dict[K, dict[W, None]], key: K, watcher: W) -> bool:
-    """Removes a watcher from a table. True: it was the last one of its key."""
+    """Removes a watcher from a table. Returns True if it was the last watcher of its key."""
     watchers = table[key]
     del watchers[watcher]
     if watchers:

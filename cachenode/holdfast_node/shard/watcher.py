@@ -1,7 +1,7 @@
 """One watch: its position, what is queued for its receiver, and the memory it may use.
 
-The hub makes all decisions and changes a watcher (watch_hub.py). This module holds the data and the counting.
-Pure.
+The hub (watch_hub.py) makes all decisions and updates the watchers. This module only holds the data and does
+the accounting, without I/O.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ class WatchBatch(NamedTuple):
     """One delivery to the receiver of a watch.
 
     Attributes:
-        events: encoded events, complete revisions.
-        size_bytes: what the batch counts for in the watcher's queue; report it with `Watcher.taken`.
-        revision: the resume point after this batch; None during a snapshot.
-        started: this is the watcher's first batch.
-        caught_up: the snapshot ends with this batch.
-        cancelled: why the watch has ended; no batch follows.
-        group: the group that counts `revision`: the hub's own, or an ancestor while its events are replayed.
-        probe, age_ms, token: as in holdfast.v1.WatchResponse.
+        events: The encoded events of complete revisions.
+        size_bytes: The batch's size in the watcher's queue. Report it with `Watcher.taken`.
+        revision: The resume point after this batch, or None during a snapshot.
+        started: Whether this is the watcher's first batch.
+        caught_up: Whether the snapshot ends with this batch.
+        cancelled: The error that ended the watch. No batch follows.
+        group: The group that `revision` belongs to: the hub's own, or an ancestor whose events are being
+            replayed.
+        probe, age_ms, token: The fields of the same names in holdfast.v1.WatchResponse.
     """
 
     events: list[bytes]
@@ -47,7 +48,7 @@ class WatchBatch(NamedTuple):
 
 
 class Source(Protocol):
-    """What a hub needs of its shard."""
+    """The interface through which a hub reads its shard."""
 
     @property
     def revision(self) -> int: ...
@@ -56,13 +57,13 @@ class Source(Protocol):
     def oldest_revision(self) -> int: ...
 
     def events_after(self, revision: int) -> Iterable[Event]:
-        """Raises CompactedError."""
+        """Returns the events after `revision`, or raises CompactedError if they are no longer kept."""
         ...
 
     def resume(self, group: int, revision: int) -> int | RemainingEvents:
-        """Where a watch at a revision of this group or an ancestor continues, see State.resume.
+        """Returns where a watch continues from a revision of this group or of an ancestor.
 
-        Raises CompactedError.
+        Raises CompactedError if the events are no longer kept. See `State.resume`.
         """
         ...
 
@@ -75,14 +76,11 @@ class Source(Protocol):
         ...
 
     def page(self, start: bytes, end: bytes, keys_max: int, bytes_max: int) -> tuple[list[Event], bytes]:
-        """Returns keys as SNAPSHOT events, and the start of the next page; b'': this was the last."""
+        """Returns keys as SNAPSHOT events, and the start of the next page or b'' after the last page."""
         ...
 
     def keep_events(self, keep: bool) -> None:
-        """Called with True when the first watcher goes live: `publish` is needed from then on.
-
-        False: no longer.
-        """
+        """Sets whether the shard must call `publish`, which is the case while any watcher is live."""
         ...
 
     def request_turn(self) -> None:
@@ -116,9 +114,10 @@ class ReplayRoom:
         self._queue[watcher] = None
 
     def wake(self) -> None:
-        """Resumes as many watchers as there is room for.
+        """Resumes as many watchers as there is capacity for.
 
-        Also call it after a watcher has continued: it may not have used the room that it was given.
+        Also call this after a watcher has continued, because it may not have used the capacity that it was
+        given.
         """
         if self._queue and not self.is_full:
             for _ in range(
@@ -130,7 +129,7 @@ class ReplayRoom:
 
 
 class WatchBudget:
-    """What the hubs of a node share: the number of watchers, and the room for replays."""
+    """The limits on watchers and replay memory that all hubs of a node share."""
 
     __slots__ = ("count", "limit", "room")
 
@@ -140,7 +139,7 @@ class WatchBudget:
         self.room = ReplayRoom(limits.NODE_REPLAY_BYTES_MAX)
 
     def fit(self, watchers_share: float, bytes_share: float) -> None:
-        """Sets the limits to shares of the usual ones. Watchers that exist stay."""
+        """Scales the limits to fractions of their defaults. Existing watchers are kept."""
         self.limit = int(limits.WATCHERS_PER_NODE_MAX * watchers_share)
         self.room.bytes_max = int(limits.NODE_REPLAY_BYTES_MAX * bytes_share)
         self.room.wake()
@@ -164,13 +163,13 @@ class SnapshotUnderWay:
             self.revisions.append(revision)
 
     def has_shown(self, event: Event) -> bool:
-        """Whether the page that holds the event's key already contains the change."""
+        """Returns whether the page that holds the event's key already contains the change."""
         at = bisect_right(self.starts, event.key) - 1
         return event.revision <= self.revisions[at]
 
 
 class Hub(Protocol):
-    """What a watcher needs of its WatchHub."""
+    """The part of `WatchHub` that a watcher uses."""
 
     def resume(self, watcher: Watcher) -> None: ...
 
@@ -217,11 +216,11 @@ class Watcher:
         self.closed = False
 
     def wants(self, key: bytes) -> bool:
-        """Whether a key of the range `keys` is also in `among`."""
+        """Returns whether a key of the range `keys` is also in `among`."""
         return self.among is None or is_among(key, self.among)
 
     def taken(self, size_bytes: int) -> None:
-        """The receiver has taken this many bytes. A paused replay continues."""
+        """Records that the receiver has consumed this many bytes, and resumes a paused replay."""
         self.pending_bytes -= size_bytes
         if self.replayed_bytes:  # replayed batches are delivered before live ones
             self.give_back(min(size_bytes, self.replayed_bytes))
@@ -229,20 +228,20 @@ class Watcher:
             self.hub.resume(self)
 
     def take_room(self, size_bytes: int) -> None:
-        """Counts a replayed batch in all its rooms."""
+        """Charges a replayed batch to all of the watcher's replay budgets."""
         self.replayed_bytes += size_bytes
         for room in self.rooms:
             room.bytes += size_bytes
 
     def give_back(self, size_bytes: int) -> None:
-        """Frees the room of replayed batches that were taken, or never will be."""
+        """Releases the budget of replayed batches that were consumed or dropped."""
         self.replayed_bytes -= size_bytes
         for room in self.rooms:
             room.bytes -= size_bytes
             room.wake()
 
     def must_wait(self) -> bool:
-        """Whether a room is full. If so, the watcher is queued there."""
+        """Queues the watcher at a replay budget that is full, and returns whether there was one."""
         for room in self.rooms:
             if room.is_full:
                 room.wait(self)
@@ -255,7 +254,7 @@ class Watcher:
 
     @property
     def point(self) -> int | None:
-        """The revision at which the watch can resume; None during a snapshot."""
+        """The revision at which the watch can resume, or None during a snapshot."""
         return None if self.snapshot is not None else self.cursor
 
     def __repr__(self) -> str:

@@ -16,12 +16,12 @@ Invariants:
   never pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
-- Without any room, on a disk or in memory, only deletes and renewals are proposed.
+- Without free disk space or memory, only deletes and renewals are proposed.
 - The queue is bounded in operations, bytes and waiting time; beyond that, writes are refused BUSY. A frame
   whose answer would come too late would only delay the others.
 
 Batching regulates itself, as in LogCabin: the more arrives between two turns, the larger the entries, up to
-PACK_KEYS_MAX keys. Callbacks on the node's loop thread, no asyncio: the simulator runs the same code.
+PACK_KEYS_MAX keys. The code uses loop-thread callbacks, not asyncio, so that the simulator can run it.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ from holdfast_node.shard.leader_tasks import LeaderTasks
 
 logger = logging.getLogger(__name__)
 
-# Bounds of the queue: about one second of writes. Beyond them: BUSY.
+# The queue holds about one second of writes. Further writes are refused with BUSY.
 QUEUE_BYTES_MAX = 32 * limits.MIB
 QUEUE_OPERATIONS_MAX = 64 * 1024
 RESERVE = 1.125
@@ -79,8 +79,8 @@ RETRY_AFTER_MS_MAX = 1000
 # in the queue can still be refused without effect, proposed ones cannot. In the benchmark a commit took 2 to
 # 20 ms.
 PIPELINE_S = 0.2
-# An entry costs as much as dozens of writes. So few and small writes wait for the outstanding entry, unless
-# entries take longer than NEAR_S.
+# An entry costs as much as dozens of writes. A few small writes therefore wait for the outstanding entry,
+# unless entries take longer than NEAR_S.
 WAITING_MAX, WAITING_BYTES_MAX, NEAR_S = 16, 8192, 0.01
 # A frame may wait in the queue for this share of its remaining time. The rest is for replication and the
 # answer.
@@ -136,17 +136,17 @@ class Write:
             if op.kind == PUT_MANY:
                 self.level = COLUMNS_LEVEL
         self.is_admitted = False  # it waits for neither a slice nor memory
-        self.is_held = False  # it was found unable to pass a frame that does
-        self.proposed = 0  # how many operations
+        self.is_held = False  # it cannot overtake a frame that waits for them
+        self.proposed = 0  # the number of operations proposed so far
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
-        self.outcomes: list[OpResult | HoldfastError] | None = None  # only of a frame of several entries
+        self.outcomes: list[OpResult | HoldfastError] | None = None  # only if it spans several entries
         self.settled = False
-        self.times: EntryTimes | None = None  # of its latest entry
-        self.behind: EntryTimes | None = None  # of a slow entry for which it has waited in the queue
+        self.times: EntryTimes | None = None  # the timings of its latest entry
+        self.behind: EntryTimes | None = None  # the timings of a slow entry that kept it in the queue
         self.waiting: list[Callable[[], None]] | None = None
 
     def level_needed(self) -> int:
-        """As `level`, but it also looks at each operation."""
+        """Returns the feature level that the frame needs. Unlike `level`, this inspects each operation."""
         if any(op.leaves_tombstone for op in self.ops):
             return TOMBSTONES_LEVEL
         if any(op.sum and op.sum.settles for op in self.ops):
@@ -183,7 +183,6 @@ class Writes:
     """The queue of one replica's writes, and the entries that it has proposed for them."""
 
     def __init__(self, shard: ShardContext, circuit: CircuitBreaker, tasks: LeaderTasks) -> None:
-        """tasks: gives each entry its stamp and its victims."""
         self._shard = shard
         self._circuit = circuit
         self._tasks = tasks
@@ -250,7 +249,10 @@ class Writes:
         return write
 
     def _has_reserve(self, write: Write) -> bool:
-        """Deletes and renewals will not wait for a held queue, so they may exceed its bounds a little."""
+        """Returns whether the frame only deletes and renews keys, and fits in the queue's reserve.
+
+        Such frames will not wait for a held queue, so they may exceed its bounds a little.
+        """
         return (
             self.queue_bytes + write.size <= QUEUE_BYTES_MAX * RESERVE
             and self.queue_operations + len(write.ops) <= QUEUE_OPERATIONS_MAX * RESERVE
@@ -270,7 +272,7 @@ class Writes:
             self._shard.driver.call_in_turn(self._propose_queued)
 
     def _propose_queued(self) -> None:
-        """Usually the leader's own tasks have nothing to do, and then the shard needs no whole turn."""
+        """Proposes the queued frames, without a full shard turn unless the leader's tasks have work."""
         if not self._tasks.are_settled:
             self._shard.request_turn()
             return
@@ -298,11 +300,11 @@ class Writes:
         self._held_by = None
 
     def _is_stalled(self) -> bool:
-        """Whether an entry has been outstanding for so long that no further one is proposed."""
+        """Returns whether an entry has been outstanding for so long that no more are proposed."""
         return self._clock.monotonic() - next(iter(self._proposed_at.values())) > PIPELINE_S
 
     def _queue_should_wait(self) -> bool:
-        """Whether the queued writes should wait for the outstanding entry, and then share the next."""
+        """Returns whether the queued writes should wait for the outstanding entry and share the next."""
         return self._is_near and self.queue_operations < WAITING_MAX and self.queue_bytes < WAITING_BYTES_MAX
 
     def _pack(self) -> list[_Part]:
@@ -345,7 +347,7 @@ class Writes:
         return parts
 
     def _skip_first(self, no_room: HoldfastError | None, now: float) -> None:
-        """The first frame is overdue, or would add to a node without room."""
+        """Removes and refuses the first frame, which is overdue or would add data to a full node."""
         write = self._queue[0]
         self._take_first()
         if write.deadline <= now:  # the timers of this turn may not have run yet
@@ -354,7 +356,10 @@ class Writes:
             self._refuse_growth(write, no_room)
 
     def _refuse_growth(self, write: Write, why: HoldfastError) -> None:
-        """Its deletes and renewals return to the queue, if the rest of the frame names none of their keys."""
+        """Refuses the operations of a frame that would add data.
+
+        Its deletes and renewals return to the queue if the rest of the frame names none of their keys.
+        """
         ops, done = write.ops, write.done
         stays = [_is_upkeep((op,)) for op in ops]
         upkeep, refused = list(compress(ops, stays)), [op for op in ops if not _is_upkeep((op,))]
@@ -374,7 +379,10 @@ class Writes:
         self.queue_operations += len(upkeep)
 
     def _finds_no_memory(self, write: Write) -> bool:
-        """Whether the state would refuse the whole frame. In the log it would still cause snapshots."""
+        """Returns whether the state would refuse the whole frame for lack of memory.
+
+        If such a frame were logged, it would still cause snapshots.
+        """
         state = self._shard.state
         is_bounded = self._shard.memory_bound.budget_bytes == state.policy.budget_bytes
         if not is_bounded or write.proposed or not state.refuses_all(write.ops):
@@ -383,7 +391,7 @@ class Writes:
         return not limit_bytes or state.growth(write.ops).largest.bytes <= limit_bytes
 
     def _hold(self) -> bool:
-        """The first frame must wait. Puts those that may pass it in front. True: there are some."""
+        """Moves frames that may overtake the blocked first frame to the front. Returns True if any did."""
         queue, new = self._queue, []
         while queue and not queue[-1].is_held:  # each frame is judged once
             new.append(queue.pop())
@@ -400,7 +408,7 @@ class Writes:
         return bool(first)
 
     def _admits(self, write: Write, *, is_paused: bool) -> bool:
-        """False: the frame waits for a snapshot, or for a larger slice of its namespace's limits."""
+        """Returns False if the frame must wait for a snapshot or a larger slice of the namespace's limits."""
         if write.is_admitted or write.proposed:
             return True
         if is_paused:
@@ -476,7 +484,7 @@ class Writes:
                 self._collect(write, part, answers, index)
 
     def _results_of(self, outcome: Applied) -> list[Sequence[OpResult]]:
-        """The results of each run of an entry."""
+        """Returns the results of each run of an entry."""
         results: list[Sequence[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         shard = self._shard
         # A sealed shard has errors in the place of results.
@@ -485,7 +493,7 @@ class Writes:
         return results
 
     def _explained(self, result: OpResult) -> OpResult:
-        """The result with the true cause of a refusal, which lies outside the state."""
+        """Returns the result with the real cause of a refusal, which the state itself does not know."""
         if result.many is not None and result.many.errors:
             errors = tuple(map(self._explained, result.many.errors))
             return replace(result, many=result.many._replace(errors=errors))
@@ -526,7 +534,7 @@ class Writes:
     ) -> None:
         """Stores the outcomes of a part, and settles the frame after the last one.
 
-        more: another call follows.
+        Pass `more` if another call follows.
         """
         if write.settled:
             return
@@ -539,7 +547,7 @@ class Writes:
     # ---- ends ------------------------------------------------------------
 
     def overdue(self, write: Write) -> None:
-        """A frame's deadline has passed: what was not proposed is refused, the rest is unknown."""
+        """Settles an overdue frame. Proposed operations end as unknown, and the others as refused."""
         unknown = deadline_passed("the outcome was known", Outcome.UNKNOWN)
         refused = deadline_passed("the write was proposed")
         index = self._group.applied_index
@@ -565,14 +573,15 @@ class Writes:
         except Exception:
             # A defect in one caller must not cost the other frames of the entry their answers.
             logger.exception("a write's callback failed")
-        # Its caller may hold the write. In such a cycle the values would wait for the garbage collector.
+        # The caller may hold the write. That reference cycle would keep the values until a garbage
+        # collection.
         write.done = _ignore
         waiting, write.waiting = write.waiting, None
         for act in waiting or ():
             act()
 
     def refuse_queue(self, why: HoldfastError | None = None) -> None:
-        """Refuses everything that was not proposed. why: None means that this replica is not the leader."""
+        """Refuses all writes that were not proposed, by default because this replica does not lead."""
         queue, self._queue = self._queue, deque()
         self.queue_bytes = self.queue_operations = 0
         if not queue:
@@ -582,7 +591,7 @@ class Writes:
             self._refuse_rest(write, why)
 
     def _refuse_rest(self, write: Write, why: HoldfastError) -> None:
-        """Refuses what was not proposed of a frame that has left the queue."""
+        """Refuses the unproposed operations of a frame that has left the queue."""
         index = self._group.applied_index
         if not write.proposed:
             self._settle(write, why, index)
@@ -597,7 +606,7 @@ class Writes:
 
 
 def _is_upkeep(ops: Sequence[Op]) -> bool:
-    """Whether these writes only delete and renew keys. That makes room, and keeps leases alive."""
+    """Returns whether these writes only delete and renew keys, which frees space and keeps leases alive."""
     return all(
         op.kind in _ADDS_NOTHING if op.txn is None else _is_upkeep(op.txn.then + op.txn.otherwise)
         for op in ops
@@ -605,7 +614,7 @@ def _is_upkeep(ops: Sequence[Op]) -> bool:
 
 
 def _is_independent(ops: Sequence[Op], earlier: Iterable[Sequence[Op]]) -> bool:
-    """Whether the writes have no key in common with the earlier frames. A range may have any key."""
+    """Returns whether the writes share no key with the earlier frames. A range may contain any key."""
     if all(op.kind == CONFIRM for op in ops):  # it changes no key
         return True
     keys = {key for op in ops for key in op.keys()}  # noqa: SIM118 - no dict

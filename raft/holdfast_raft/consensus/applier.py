@@ -19,16 +19,16 @@ logger = logging.getLogger(__name__)
 APPLY_BYTES_A_TURN = 2 * 1024 * 1024
 APPLY_ENTRIES_A_TURN = 64
 APPLY_SECONDS_A_TURN = 0.01
-"""After this time a replica that catches up returns to the loop, which has heartbeats to send."""
+"""How long a replica that is catching up applies entries before the loop may send heartbeats again."""
 _new = tuple.__new__  # the constructor of a named tuple takes three times as long
 
 
 class Applier:
-    """See the module docstring.
+    """Applies one group's committed entries.
 
     Attributes:
-        proposals: this node's entries that are not applied yet.
-        waits: callers that wait until an index is applied.
+        proposals: The entries that this node has proposed and not yet applied.
+        waits: The callers that wait until an index is applied.
     """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:

@@ -17,14 +17,14 @@ from holdfast_raft.transport.messages import PreVote, PreVoteReply, Vote, VoteRe
 FIRST_LEADER_PATIENCE = 2.0
 """Seconds that the other members of a new, empty group wait for the first member to lead it."""
 SLOW_DISK_PASSES = 8
-"""A replica on a slow disk lets this many timeouts in a row pass, so that it leads only if no other can."""
+"""How many consecutive timeouts a replica on a slow disk skips, so that it leads only if no other can."""
 
 
 class Candidacy:
-    """See the module docstring.
+    """Runs one replica's side of elections, as a candidate and as a voter.
 
     Attributes:
-        is_to_lead: this replica leads the group's first term once its creation record is durable.
+        is_to_lead: Whether this replica will lead the group's first term once its creation record is durable.
     """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
@@ -42,20 +42,20 @@ class Candidacy:
     # ---- the first leader ----------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Waits for a leader, for the first time in this process."""
+        """Starts the election timer for the first time in this process."""
         self.election.start(self._clock.monotonic(), patience=self._first_patience())
 
     def keep_earlier_promise(self) -> None:
-        """After a restart: the process before may have made one."""
+        """Honours a lease promise that the previous process may have made before a restart."""
         if self._group.others() and self._engine.term > self._group.created.base_term:
             self._node.leases.promise((self._group.id,))
 
     def leads_without_delay(self) -> bool:
-        """Whether this replica should ask for votes as soon as it can reach other members."""
+        """Returns whether this replica should ask for votes as soon as it can reach other members."""
         return self._first_patience() == 0.0
 
     def _first_patience(self) -> float | None:
-        """Seconds to wait before the first election of this process. None: a random timeout.
+        """Returns the seconds to wait before this process's first election, or None for a random time.
 
         The first member leads a new, empty group, which spreads the leaders over the nodes. The other members
         give it some time. A group of one has no other member to wait for.
@@ -68,14 +68,14 @@ class Candidacy:
         return 0.0 if group.members[0] == self._me else FIRST_LEADER_PATIENCE
 
     def lead_first_term(self) -> None:
-        """The creation record is durable, and with it every member's vote for this replica."""
+        """Becomes the first leader, now that the creation record, which counts as all votes, is durable."""
         self.is_to_lead = False
         engine = self._engine
         if engine.term == self._group.created.first_term and engine.leader is None:
             engine.lead_first_term()
 
     def take_new_replica(self, sender: int) -> None:
-        """A member's replica was created just now.
+        """Handles a member's report that its replica has just been created.
 
         If this replica is the first member, or has asked for votes without success, it asks immediately. It
         does so at most once a heartbeat for each member, so repeated reports cause no burst of messages.
@@ -92,7 +92,7 @@ class Candidacy:
     # ---- as a candidate ------------------------------------------------------------------------------
 
     def time_out(self, now: float) -> None:
-        """No leader was heard in time.
+        """Handles an election timeout by requesting pre-votes or restarting the timer.
 
         While its term or vote is not durable, a replica's requests and answers have not left. If it began the
         next term then, no election would ever end on disks that are slower than the timeout.
@@ -122,7 +122,7 @@ class Candidacy:
             self._group.send(peer, request)
 
     def take_pre_vote_reply(self, sender: int, term: int, reply: PreVoteReply) -> None:
-        """The support of a majority starts the campaign; a refusal may bring a later term."""
+        """Counts a pre-vote and campaigns on a majority. Steps down if a refusal has a later term."""
         if reply.granted:
             may_campaign = not (self._engine.is_leader or self._has_promised(self._clock.monotonic()))
             if may_campaign and self.election.supported(sender, reply.next_term):
@@ -131,7 +131,10 @@ class Candidacy:
             self._engine.step_down(term)
 
     def campaign(self, *, transfer: bool) -> None:
-        """Asks for votes in the next term. transfer: the leader requested it, which overrides stickiness."""
+        """Requests votes in the next term.
+
+        `transfer` means that the leader asked for the election, which overrides stickiness.
+        """
         self.election.campaigned(self._clock.monotonic())
         self._engine.campaign()
         journal = self._engine.journal
@@ -142,9 +145,10 @@ class Candidacy:
     # ---- as a voter ----------------------------------------------------------------------------------
 
     def take_pre_vote(self, sender: int, request: PreVote) -> None:
-        """Answers whether this replica would vote for the sender. Changes nothing.
+        """Replies whether this replica would vote for the sender, without changing any state.
 
-        If only a promise is against it, the answer waits for its end. A refusal would cost a timeout.
+        If a lease promise is the only obstacle, the reply waits until the promise ends, because a refusal
+        would cost a timeout.
         """
         now = self._clock.monotonic()
         if self._has_promised(now) and not self.election.hears_leader(now):
@@ -169,7 +173,7 @@ class Candidacy:
         self._group.send(sender, PreVoteReply(request.next_term, granted), journal.hard_state_lsn)
 
     def take_vote_request(self, sender: int, term: int, vote: Vote) -> None:
-        """A candidate of a term that is not older than ours."""
+        """Handles a vote request of the current term or a later one."""
         now = self._clock.monotonic()
         sticky = self.election.hears_leader(now) or self._hears_followers(now) or self._has_promised(now)
         if sticky and not vote.transfer:
@@ -179,10 +183,10 @@ class Candidacy:
             self._group.send(sender, VoteReply(granted=True), self._engine.journal.hard_state_lsn)
 
     def _has_promised(self, now: float) -> bool:
-        """Whether a leader may rely on this replica for its lease. A closed connection does not end that."""
+        """Returns whether a leader's lease may rely on this replica, even if their connection closed."""
         return now < self._node.leases.promised_until(self._group.id)
 
     def _hears_followers(self, now: float) -> bool:
-        """Whether this replica leads and a majority replies to it."""
+        """Returns whether this replica leads and has recently heard from a majority."""
         leadership = self._group.leadership
         return leadership is not None and leadership.heard_quorum(now, self._timing.timeout_min)

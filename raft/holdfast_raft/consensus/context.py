@@ -26,7 +26,7 @@ from holdfast_raft.wal.wal import Created
 
 
 class Post(Protocol):
-    """Queues a message for a peer, which leaves once `lsn` is durable. False: not connected."""
+    """Queues a message to be sent once `lsn` is durable. Returns False if the peer is not connected."""
 
     def __call__(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool: ...
 
@@ -39,14 +39,14 @@ class Rows(Protocol):
 
 
 class Delayed(Protocol):
-    """At most one later call for each group."""
+    """Schedules at most one delayed call for each group."""
 
     def add(self, group: int, send: Callable[[], None], now: float) -> None: ...
     def cancel(self, group: int) -> None: ...
 
 
 class Notices(Protocol):
-    """Collects what followers lack, and no commit waits for; see node/commit_notices.py."""
+    """Collects updates for followers that no commit waits for; see node/commit_notices.py."""
 
     @property
     def notices(self) -> Delayed: ...
@@ -58,7 +58,7 @@ class Notices(Protocol):
 
 
 class Promises(Protocol):
-    """What the node has promised, and was promised; see reads/leases.py."""
+    """The lease promises that the node has given and received; see reads/leases.py."""
 
     wanted: set[int]
 
@@ -95,23 +95,23 @@ class Sleep(Protocol):
     """The latest heartbeat exchange of some sleeping groups; see node/sleep.py."""
 
     def age(self, number: int, now: float, /) -> float:
-        """Upper bound of the seconds since a majority confirmed the group's leader and its commit index."""
+        """Returns an upper bound on the seconds since a majority confirmed the leader and commit index."""
         ...
 
     def release(self, number: int) -> None:
-        """The group wakes: hands it the exchange."""
+        """Hands the latest heartbeat exchange to a group that is waking up."""
         ...
 
 
 class GroupView(Protocol):
-    """What a group's parts use of the group. `Group` implements it.
+    """The interface through which a group's parts access the group. `Group` implements it.
 
     Attributes:
-        leadership: what this replica knows of its followers; None while it does not lead.
-        is_leader: it leads and has applied every entry of earlier terms.
-        stopped: why the replica has stopped; empty while it runs.
-        asleep: what stands for its heartbeats while it sleeps; None: it is awake.
-        eager_until: from then on it is a patient follower (node/commit_notices.py).
+        leadership: The leader's view of its followers, or None while this replica does not lead.
+        is_leader: Whether the replica leads and has applied every entry of earlier terms.
+        stopped: The reason why the replica has stopped, or empty while it runs.
+        asleep: The shared exchange that replaces the group's heartbeats, or None while the group is awake.
+        eager_until: The time at which the replica becomes a patient follower (node/commit_notices.py).
     """
 
     id: int
@@ -136,16 +136,16 @@ class GroupView(Protocol):
     @property
     def applied_index(self) -> int: ...
     def others(self) -> tuple[int, ...]:
-        """The nodes of the other members."""
+        """Returns the node ids of the other members."""
         ...
 
     def send(self, peer: int, body: MessageBody, lsn: int = 0) -> bool:
-        """Sends a message of the current term once `lsn` is durable. False: not connected."""
+        """Sends a message in the current term once `lsn` is durable. Returns False if not connected."""
         ...
 
     def wait_applied(self, index: int, deadline: float, done: AppliedDone) -> None: ...
     def snapshot_installed(self, index: int) -> None:
-        """The state machine now has the state of a leader's snapshot at `index`."""
+        """Records that the state machine has installed a leader's snapshot at `index`."""
         ...
 
     def took_entries(self, *, is_due: bool) -> None: ...
@@ -164,16 +164,17 @@ class GroupView(Protocol):
 
 
 class GroupContext(Protocol):
-    """What groups, and copies of groups, use of the node that they run on. The driver implements it.
+    """The interface through which groups and copies of groups use their node. The driver implements it.
 
     Attributes:
-        committed: notes that outlive the process: up to which entry each group is committed.
-        post: as `send`, for a whole message.
-        files: runs file work on a thread of its own.
-        on_leadership: called with True when a replica starts to serve as leader, with False when it ends.
-        is_leaving: the node is about to stop, so it takes no leadership. The owner sets it.
-        fits_twice: whether there is memory to build a group's next state beside its present one.
-        drop_state: frees a group's state. Another one is installed in the same turn.
+        committed: The commit index of each group, stored so that it outlives the process.
+        post: Works like `send`, but takes a complete message.
+        files: Runs file work on a separate thread.
+        on_leadership: Called with True when a replica starts to serve as leader, and with False when it
+            stops.
+        is_leaving: Whether the node is about to stop, and so accepts no leadership. The owner sets it.
+        fits_twice: Returns whether there is memory to build a group's next state beside its current one.
+        drop_state: Frees a group's state. Another state is installed in the same turn.
     """
 
     me: int
@@ -201,7 +202,10 @@ class GroupContext(Protocol):
     @property
     def room(self) -> Room: ...
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
-        """Queues a message that leaves once `lsn` is durable (0: immediately). False: not connected."""
+        """Queues a message to be sent once `lsn` is durable, or immediately if `lsn` is 0.
+
+        Returns False if the peer is not connected.
+        """
         ...
 
     def flush(self) -> None:
@@ -210,7 +214,7 @@ class GroupContext(Protocol):
 
     def is_connected(self, peer: int) -> bool: ...
     def queued_bytes(self, peer: int) -> int:
-        """Bytes that wait on the bulk lane to `peer`."""
+        """Returns the number of bytes that wait on the bulk lane to `peer`."""
         ...
 
     def mark(self, group: GroupView) -> None:
@@ -230,7 +234,7 @@ class GroupContext(Protocol):
         ...
 
     def await_sync(self, group: GroupView) -> None:
-        """The group has appended entries: `synced` will be called when they are durable."""
+        """Arranges for the group's `synced` to be called when its appended entries are durable."""
         ...
 
     def wake_soon(self) -> None:

@@ -10,7 +10,7 @@ The core's own election timer never fires. This module decides, and the engine c
 - After a stall of the loop no timeout counts until the received messages are read, up to POSTPONED_MAX
   times in a row.
 
-Pure: the caller passes in time and randomness.
+The module does no I/O, and the caller passes in time and randomness.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import random
 from typing import NamedTuple
 
 POSTPONED_MAX = 3
-"""So many stalls in a row put off an election."""
+"""The most consecutive loop stalls that can postpone an election."""
 
 
 class Timing(NamedTuple):
@@ -47,7 +47,7 @@ class Election:
         self._timing = timing
         self._rng = rng
         self._heard_at = float("-inf")
-        self._asking_term = 0  # the term for which pre-votes are collected; 0: none
+        self._asking_term = 0  # the term for which pre-votes are being collected, or 0
         self._supporters: set[int] = set()
         self.due_at = float("inf")
         self.timeouts = 0  # since a leader was heard
@@ -60,22 +60,25 @@ class Election:
         self.due_at = now + (timeout if patience is None else patience)
 
     def wait_until(self, when: float) -> None:
-        """A promise runs until then, as do those of the other followers."""
+        """Sets the timer to the end of a promise, plus jitter because other followers wait as long."""
         self.due_at = when + self._rng.random() * self._timing.lost_leader_jitter
 
     def heard_leader(self, now: float) -> None:
-        """A message of the current leader arrived."""
+        """Restarts the timer after a message from the current leader."""
         self._heard_at = now
         self._asking_term = self.timeouts = self._postponed = 0
         self.due_at = now + self._patience
 
     def lost_leader(self, now: float) -> None:
-        """The leader's process closed its connection: it has ended and is not just slow."""
+        """Ends stickiness and shortens the timer after the leader's process closed its connection.
+
+        Such a leader is gone, and not just slow.
+        """
         self._heard_at = float("-inf")
         self.due_at = min(self.due_at, now + self._rng.random() * self._timing.lost_leader_jitter)
 
     def postpone(self, now: float) -> None:
-        """The loop stalled: the leader's messages may still be in a socket.
+        """Extends the timer after a loop stall, because the leader's messages may still be in a socket.
 
         A node that is starved of CPU stalls in every turn, and must still come to an election.
         """
@@ -87,7 +90,7 @@ class Election:
             self._heard_at = max(self._heard_at, now - self._timing.timeout_min / 2)
 
     def hears_leader(self, now: float) -> bool:
-        """Whether stickiness applies."""
+        """Returns whether a leader was heard recently enough for stickiness to apply."""
         return now - self._heard_at < self._timing.timeout_min
 
     def ask(self, now: float, next_term: int) -> bool:
@@ -98,7 +101,7 @@ class Election:
         return self._has_majority()
 
     def supported(self, voter: int, next_term: int) -> bool:
-        """Takes a granted pre-vote. Returns True once, when it completes a majority."""
+        """Records a granted pre-vote. Returns True only for the vote that completes a majority."""
         if next_term != self._asking_term or voter not in self._members or voter in self._supporters:
             return False
         self._supporters.add(voter)
@@ -108,7 +111,7 @@ class Election:
         return True
 
     def campaigned(self, now: float) -> None:
-        """A campaign started: restarts the timer, so that it has time to end."""
+        """Restarts the timer when a campaign starts, so that the campaign has time to finish."""
         self._asking_term = 0
         self.due_at = now + self._timeout()
 
@@ -121,7 +124,7 @@ class Election:
         candidate_log: tuple[int, int],
         own_log: tuple[int, int],
     ) -> bool:
-        """Whether this replica would vote for the candidate. Logs are given as (last term, last index)."""
+        """Returns whether this replica would vote for the candidate. Logs are (last term, last index)."""
         return next_term > current_term and candidate_log >= own_log and not self.hears_leader(now)
 
     def _has_majority(self) -> bool:

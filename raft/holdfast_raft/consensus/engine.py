@@ -61,13 +61,13 @@ class _NoPoller:
     def poll(self, *_: object) -> None: ...
 
 
-# Globals of the PySyncObj module: it has no parameter for either.
+# These globals of the PySyncObj module are patched because it has no parameter for either.
 pysyncobj_module.createPoller = lambda _: _NoPoller()
 pysyncobj_module.createJournal = lambda journal: journal
 
 
 class _Answers(CoreTransport):  # type: ignore[misc]  # PySyncObj is not typed
-    """Takes the place of the core's transport and notes to which node it grants a vote."""
+    """Replaces the core's transport, and records to which node the core grants a vote."""
 
     ready = True
 
@@ -94,13 +94,13 @@ class _Core(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         return float("inf")  # D17: election.py starts elections
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Called on becoming leader. The group sends entries in its next turn instead (D2, D23, D24)."""
+        """Does nothing, because a new leader sends entries in the group's next turn (D2, D23, D24)."""
 
     def _SyncObj__sendNextNodeIdx(self, *_: object, **__: object) -> None:  # noqa: N802
-        """The engine replies to appends itself, with the term and the durable position (D5, D11)."""
+        """Does nothing, because the engine replies itself, with the term and durable position (D5, D11)."""
 
     def _SyncObj__parseChangeClusterRequest(self, _: bytes) -> None:  # noqa: N802
-        """D9, D10, D20: membership is fixed, and no command is unpickled."""
+        """Does nothing, because membership is fixed and no command may be unpickled (D9, D10, D20)."""
 
     def _unused(self, *_: object, **__: object) -> NoReturn:
         raise AssertionError("this part of PySyncObj is not used")
@@ -127,12 +127,11 @@ _CONF = {
 
 
 class Engine:
-    """One replica's consensus state. Synchronous: it takes messages and changes the journal and its own
-    state.
+    """One replica's consensus state. It handles messages synchronously and updates the journal.
 
     Attributes:
-        term, leader, is_leader: copies of the core's state, because they are read for every message.
-        commit_index, applied_index: kept here. The core needs neither.
+        term, leader, is_leader: Copies of the core's state, because they are read for every message.
+        commit_index, applied_index: These are kept here, because the core needs neither.
 
     Invariants:
     - applied_index <= commit_index <= journal.last_index, and the first two never decrease.
@@ -144,8 +143,8 @@ class Engine:
     ) -> None:
         """Starts as a follower without a leader.
 
-        applied_index: up to where the state machine has applied the log. None: the journal's base (D13). A
-            replica that was a copy until now has applied more.
+        `applied_index` is the last index that the state machine has applied, and defaults to the journal's
+        base (D13). A replica that was a copy until now has applied more.
         """
         self._me = me
         self._members = frozenset(members)
@@ -175,7 +174,7 @@ class Engine:
     # ---- state -----------------------------------------------------------------------------------
 
     def _copy_state(self) -> None:
-        """Call this after each call of the core."""
+        """Refreshes the copies of the core's state. Call this after each call into the core."""
         leader = self._get("raftLeader")
         self.term: int = self._get("raftCurrentTerm")
         self.leader: int | None = None if leader is None else leader.id
@@ -264,7 +263,7 @@ class Engine:
     # ---- the log ---------------------------------------------------------------------------------
 
     def take_append(self, leader: int, term: int, append: Append) -> AppendReply | Broken:
-        """Takes a leader's entries, of the current term or a later one. Returns the reply to send.
+        """Handles a leader's entries of the current term or a later one, and returns the reply.
 
         A positive reply may leave only once `journal.appended_lsn` is durable (D11).
         """
@@ -286,9 +285,10 @@ class Engine:
     def take_next(
         self, leader: int, term: int, index: int, prev_term: int, leader_commit: int, commands: list[bytes]
     ) -> bool:
-        """As `take_append`, for entries of the known leader's term that follow the last one here.
+        """Appends entries of the known leader's term that directly follow the last local entry.
 
-        Returns False, without any effect, for another append. Otherwise the reply confirms the last entry.
+        This is a fast path for `take_append`. It returns False, without any effect, for any other append.
+        After True, the reply confirms the last entry.
         """
         journal = self.journal
         if index != journal.last_index or prev_term != journal.last_term:
@@ -321,21 +321,21 @@ class Engine:
         )
 
     def advance_commit(self, leader_commit: int) -> None:
-        """As a follower: takes the current leader's commit index."""
+        """Advances a follower's commit index to the leader's, as far as the log is verified."""
         self.commit_index = follower_commit(self.commit_index, leader_commit, self.verified_index)
 
     def know_committed(self, index: int) -> None:
-        """The log is committed up to `index`, as far as it reaches. Known without a leader."""
+        """Marks the log as committed up to `index` or its end, when that is known without a leader."""
         self.commit_index = max(self.commit_index, min(index, self.journal.last_index))
 
     def append(self, data: bytes) -> int:
-        """As the leader: appends an entry and returns its index."""
+        """Appends an entry to the leader's log and returns its index."""
         index = self.journal.last_index + 1
         self.journal.add(REGULAR + data, index, self.term)
         return index
 
     def commit(self, index: int) -> bool:
-        """As the leader: a majority has `index` durably. Returns whether the commit index rose.
+        """Commits `index`, which a majority has made durable. Returns whether the commit index rose.
 
         Only an entry of the current term is committed by counting replicas (Raft 5.4.2).
         """
@@ -345,7 +345,7 @@ class Engine:
         return True
 
     def install(self, index: int, term: int) -> int:
-        """The machine has the state of a durable snapshot at (index, term). Returns the BASE record's LSN."""
+        """Restarts the log after a durable, installed snapshot. Returns the BASE record's LSN."""
         assert index > self.commit_index, "an obsolete snapshot never reaches this (D6)"
         lsn = self.journal.start_after(index, term)
         self.applied_index = self.commit_index = index

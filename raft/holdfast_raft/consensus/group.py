@@ -10,7 +10,7 @@ A proposal travels like this:
 
 Elsewhere: messages of other members (message_handler.py), elections (candidacy.py), linearizable reads
 (reads/barriers.py), the age of the state (reads/freshness.py), snapshots (own_snapshots.py). After a restart
-the log is taken from the WAL and the state from the latest snapshot; entries behind it are applied as soon as
+the log is taken from the WAL and the state from the latest snapshot; entries after it are applied as soon as
 they are known to be committed (`recover`).
 
 Everything is synchronous and runs on the node's loop thread. The driver calls `receive`, `tick` and
@@ -62,7 +62,10 @@ from holdfast_raft.wal.wal import Created
 logger = logging.getLogger(__name__)
 
 ENTRY_BYTES_MAX = 2 * 1024 * 1024 - 4096
-"""An entry of 1 MiB, or one operation a little above it; a quarter of the smallest WAL segment."""
+"""The size limit of an entry, which is a quarter of the smallest WAL segment.
+
+It allows for an entry of 1 MiB, or for a single operation that is a little larger.
+"""
 PROPOSALS_IN_FLIGHT_MAX = 1024
 PROPOSED_BYTES_MAX = 64 * 1024 * 1024
 AGE_UNKNOWN_SECONDS = 3600.0
@@ -71,27 +74,30 @@ _new = tuple.__new__  # the constructor of a named tuple takes three times as lo
 
 
 def quorum_age_ms(seconds: float) -> int:
-    """The age of a leadership as a heartbeat carries it."""
+    """Converts the age of a leadership to the capped milliseconds that a heartbeat carries."""
     return int(min(seconds, AGE_UNKNOWN_SECONDS) * 1000) + 1
 
 
 class Group:
-    """See the module docstring. Its owner uses `propose`, `barrier`, `wait_applied` and `transfer`.
+    """One replica of a Raft group. Its owner uses `propose`, `barrier`, `wait_applied` and `transfer`.
 
     Attributes:
-        leadership: what this replica knows of its followers; None while it does not lead.
-        is_leader: it leads and has applied every entry of earlier terms.
-        is_vital: its entries can end other groups, so they may use the last of the WAL. The owner sets it.
-        refusal_of_growth: see `DiskRoom.refusal`. `propose` cannot tell such entries from others.
-        stopped: why the replica has stopped; empty while it runs.
-        asleep: what stands for its heartbeats while it sleeps (node/sleep.py); None: it is awake.
-        eager_until: see `want_commits`.
-        leader_changes: leaders seen since this process started.
-        receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: see `MessageHandler`.
-        barrier, join_round, index_for: see `Barriers`.
-        transfer: see `LeaderTransfer.start`.
-        is_receiving: see `Replication`.
-        has_quorum, keeps_up, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
+        leadership: The leader's view of its followers, or None while this replica does not lead.
+        is_leader: Whether the replica leads and has applied every entry of earlier terms.
+        is_vital: Whether the group's entries can end other groups, and may therefore use the last of the WAL.
+            The owner sets it.
+        refusal_of_growth: Returns the error for entries that add data (`DiskRoom.refusal`). `propose` cannot
+            tell such entries from others.
+        stopped: The reason why the replica has stopped, or empty while it runs.
+        asleep: The shared exchange that replaces the group's heartbeats (node/sleep.py), or None while awake.
+        eager_until: The time until which a follower learns of commits promptly; see `want_commits`.
+        leader_changes: The number of leaders seen since this process started.
+        receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: Methods of
+            `MessageHandler`.
+        barrier, join_round, index_for: Methods of `Barriers`.
+        transfer: The method `LeaderTransfer.start`.
+        is_receiving: A method of `Replication`.
+        has_quorum, keeps_up, staleness_ms, age_ms, is_recovering, note_age: Methods of `Freshness`.
     """
 
     def __init__(
@@ -103,7 +109,7 @@ class Group:
         rounds: ReadRounds,
         applied_index: int,
     ) -> None:
-        """applied_index: up to which entry `machine` has the state."""
+        """Creates a replica whose `machine` has applied the log up to `applied_index`."""
         self.id = created.group
         self.created = created
         self.members = created.members
@@ -138,11 +144,11 @@ class Group:
         )
         self._led_since = float("inf")
         self._seen_leader: int | None = None
-        self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
+        self._notify_index = 0  # an entry whose commit followers learn before it is applied here, or 0
         self._owes_apply = False  # at the end of the next sync
-        self._is_machine_waiting = False  # for room in the window of proposals, or on the disk
+        self._is_machine_waiting = False  # for capacity in the proposal window or on the disk
         self._is_machine_running = False
-        # Bound methods: called for every message or read, they cost no second call.
+        # These are called for every message or read, so they are bound here to save a second call.
         self.receive = handler.receive
         self.take_row, self.take_row_reply = handler.take_row, handler.take_row_reply
         self.take_heartbeat = handler.take_heartbeat
@@ -170,7 +176,7 @@ class Group:
 
     @property
     def leader(self) -> int | None:
-        """The leader's node; None: not known. This node, too, while it is about to lead the first term."""
+        """The leader's node id, or None if unknown. A node about to lead the first term names itself."""
         return self._node.me if self._candidacy.is_to_lead else self.engine.leader
 
     @property
@@ -183,11 +189,11 @@ class Group:
 
     @property
     def read_rounds(self) -> int:
-        """How many read rounds it has taken part in, for its own reads, since this process started."""
+        """The number of read rounds that this replica has joined for its own reads in this process."""
         return self._barriers.member.attempts
 
     def others(self) -> tuple[int, ...]:
-        """The nodes of the other members."""
+        """Returns the node ids of the other members."""
         return self._others
 
     def want_lease(self, *, is_wanted: bool) -> None:
@@ -195,7 +201,7 @@ class Group:
         (self._node.leases.wanted.add if is_wanted else self._node.leases.wanted.discard)(self.id)
 
     def has_lease(self) -> bool:
-        """Whether a linearizable read that has arrived may take the state now, without a barrier."""
+        """Returns whether a linearizable read that has arrived may be served now, without a barrier."""
         leadership, engine, leases = self.leadership, self.engine, self._node.leases
         if leadership is None or self.id not in leases.wanted or not leadership.may_lease:
             return False
@@ -204,24 +210,25 @@ class Group:
         return is_current and leases.holds(self.id, self._others, self._led_since)
 
     def refuses_entries(self) -> bool:
-        """Whether it is a follower that falls behind from now on, because its disk is of no use."""
+        """Returns whether this is a follower that will fall behind because its disk has a fault."""
         return self.leadership is None and bool(self._node.disk.fault)
 
     def has_given_up_lease(self) -> bool:
-        """Whether it still leads after a transfer, and so has no lease for the rest of its term."""
+        """Returns whether the replica still leads after a transfer, and so has no lease in this term."""
         return self.leadership is not None and not (self.leadership.may_lease or self._transfer.under_way)
 
     def renew_term(self) -> None:
-        """As the leader: starts an election for the next term. No transfer of this one counts there."""
+        """Makes the leader campaign for the next term, in which this term's transfers no longer count."""
         self.wake()
         self._candidacy.campaign(transfer=True)
         self.update_role()
         self._node.mark(self)
 
     def want_commits(self, for_s: float) -> None:
-        """For so long, somebody waits for the state of this replica, also as a follower. At first: for ever.
+        """Keeps this replica promptly informed of commits for `for_s` seconds, even as a follower.
 
-        Afterwards it may learn of commits as late as with the next heartbeat. Barriers do not need this.
+        Initially there is no time limit. Afterwards the replica may learn of a commit only with the next
+        heartbeat. Barriers do not need this.
         """
         now = self._node.clock.monotonic()
         was_patient, self.eager_until = now >= self.eager_until, now + for_s
@@ -230,7 +237,10 @@ class Group:
             self._node.mark_log(self)
 
     def can_propose(self) -> bool:
-        """Whether a proposal would be accepted now. If the window is full, a turn follows once it is not."""
+        """Returns whether a proposal would be accepted now.
+
+        If the proposal window is full, the group gets a turn once there is capacity again.
+        """
         proposals = self._proposals
         if proposals.count >= PROPOSALS_IN_FLIGHT_MAX or proposals.size_bytes >= PROPOSED_BYTES_MAX:
             self._is_machine_waiting = True
@@ -246,15 +256,15 @@ class Group:
         *,
         notify_followers_now: bool = False,
     ) -> EntryTimes | None:
-        """Appends an entry if this replica leads. Returns its times, which are filled in later.
+        """Appends an entry if this replica leads. Returns its timings, which are filled in later.
 
         Args:
-            data: the entry.
-            context: handed to the machine's `apply` on this replica only.
-            deadline: clock.monotonic() seconds; past it `done` gets DeadlinePassed (outcome unknown).
-            done: called exactly once with Applied or a RaftError; a refusal may come before this returns.
-            notify_followers_now: clients wait until every replica has applied the entry, so the followers
-                receive its commit index before it is applied here.
+            data: The entry.
+            context: Passed to the state machine's `apply`, on this replica only.
+            deadline: The monotonic time after which `done` gets DeadlinePassed, an unknown outcome.
+            done: Called exactly once with Applied or a RaftError. A refusal may come before this returns.
+            notify_followers_now: Sends followers the commit index before the entry is applied here. Use it
+                when clients wait until every replica has applied the entry.
         """
         if self.asleep is not None:  # also for a refusal, after which ticks give the machine its turns
             self.wake()
@@ -283,7 +293,7 @@ class Group:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
         elif self._node.wal_is_short() and not self._fits_wal(size_bytes):
             refusal = self._node.room.refusal_of_all()
-            self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
+            self._is_machine_waiting = True  # no event signals free space, so the machine needs ticks
         elif self._node.disk.refusal:
             refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 50)
             self._is_machine_waiting = True
@@ -319,17 +329,16 @@ class Group:
         self.snapshots.want()
 
     def own_snapshot(self) -> SnapshotInfo | None:
-        """See `OwnSnapshots.latest`."""
+        """Returns the latest snapshot of this group's own state, if there is one."""
         return self.snapshots.latest()
 
     def entries_after(self, index: int) -> Iterator[tuple[int, int, bytes]]:
-        """(index, term, data) of the machine's entries behind an applied one, committed or not."""
+        """Yields (index, term, data) for the machine's entries after an applied one, committed or not."""
         for command, at, term in self.journal[index + 1 - self.journal.base_index :]:
             if command[:1] == REGULAR:
                 yield at, term, command[1:]
 
     def status(self) -> GroupStatus:
-        """The replica's current statistics."""
         return GroupStatus(
             group=self.id,
             role=Role.STOPPED if self.stopped else self.engine.role,
@@ -349,11 +358,11 @@ class Group:
     # ---- messages to other members -------------------------------------------------------------------
 
     def send(self, peer: int, body: MessageBody, lsn: int = 0) -> bool:
-        """Sends a message of the current term once `lsn` is durable. False: not connected."""
+        """Sends a message in the current term once `lsn` is durable. Returns False if not connected."""
         return self._node.post(peer, RaftMessage(self.id, self.engine.term, body), lsn)
 
     def heartbeat(self, now: float) -> Heartbeat | None:
-        """What to send the followers, if this replica leads."""
+        """Returns the heartbeat for the followers, or None if this replica does not lead."""
         if self.leadership is None or self.stopped:
             return None
         # Before the first entry of this term is applied, the commit index may be lower than what an earlier
@@ -362,19 +371,19 @@ class Group:
         return Heartbeat(self.id, self.engine.term, self.engine.commit_index, quorum_age_ms(age))
 
     def heartbeat_accepted(self, sender: int, sent_at: float) -> None:
-        """A follower accepted a heartbeat that this node sent at `sent_at`."""
+        """Records that a follower accepted the heartbeat that this node sent at `sent_at`."""
         if self.leadership is not None and sender in self.leadership.followers and sent_at >= self._led_since:
             self.leadership.heard(sender, self._node.clock.monotonic(), sent_at)
 
     def round_confirmed(self, sent_at: float) -> None:
-        """A majority has confirmed this leader in a read round that was sent at `sent_at`."""
+        """Records that a majority confirmed this leader in the read round sent at `sent_at`."""
         if self.leadership is not None:
             self.leadership.round_confirmed(sent_at)
 
     # ---- sleep: see node/sleep.py --------------------------------------------------------------------
 
     def is_idle(self) -> bool:
-        """Whether the whole log is applied and replicated, and a tick would only check for silent peers."""
+        """Returns whether the log is fully applied and replicated, so that ticks only check on peers."""
         last_index, leadership = self.journal.last_index, self.leadership
         if self.engine.applied_index < last_index or self._is_machine_waiting:
             return False
@@ -388,17 +397,17 @@ class Group:
         return self.is_leader and leadership.all_have(last_index, self._node.is_connected)
 
     def _has_callers(self) -> bool:
-        """Whether somebody waits for a proposal, an index or a transfer, each with a deadline."""
+        """Returns whether a caller with a deadline waits for a proposal, an index or a transfer."""
         return bool(self._proposals.count or self._applier.waits.heap or self._transfer.under_way)
 
     def wake(self) -> None:
-        """Ends its sleep, if it sleeps."""
+        """Wakes the group if it is asleep."""
         asleep, self.asleep = self.asleep, None
         if asleep is not None:
             asleep.release(self.id)
 
     def heard_in_sleep(self, heard_at: float, contact: Contact) -> None:
-        """As a follower that wakes: takes the latest heartbeat, which arrived at `heard_at`."""
+        """Gives a waking follower the latest heartbeat, which arrived at `heard_at`."""
         self._election.heard_leader(heard_at)
         self._freshness.contact.heard(contact)
 
@@ -426,7 +435,7 @@ class Group:
                 self._node.call_at(self._election.due_at, self.tick_now)
 
     def loop_was_late(self, now: float) -> None:
-        """The node's loop stalled: received messages may be unread, so no peer counts as silent yet."""
+        """Extends the peers' timeouts after a loop stall, because their messages may still be unread."""
         self.wake()
         self._election.postpone(now)
         if self.leadership is not None:
@@ -437,15 +446,15 @@ class Group:
         self.tick(self._node.clock.monotonic())
 
     def tick(self, now: float) -> None:
-        """Does what is due by the clock. Called every heartbeat while awake, and when an election is due."""
+        """Handles timeouts. It is called at every heartbeat while awake, and when an election is due."""
         if self.stopped:
             return
-        if self._is_machine_waiting:  # there may be room by now
+        if self._is_machine_waiting:  # there may be capacity by now
             self._node.mark(self)
         if self.engine.commit_index > self.engine.applied_index:  # it is patient, or its disk is slow
             self._node.mark_log(self)
         if self._recall.is_ageless:
-            self.note_age()  # the first proof immediately: the process may end before the next second
+            self.note_age()  # record the first proof now: the process may end before the next second
         if self._has_callers():
             self._proposals.expire(now)
             self._applier.waits.expire(now)
@@ -481,7 +490,7 @@ class Group:
         self._step_snapshot()
 
     def replicate(self) -> None:
-        """As the leader: sends new entries to the followers."""
+        """Requests a sync of new entries and, on the leader, sends them to the followers."""
         if self.journal.durable_index < self.journal.last_index:
             self._node.await_sync(self)
         if self.leadership is None:
@@ -494,9 +503,10 @@ class Group:
             self._step_snapshot()
 
     def took_entries(self, *, is_due: bool) -> None:
-        """As a follower: its log has grown. is_due: what is committed should not wait for the next tick.
+        """Schedules the sync of a follower's new entries, and the apply of committed ones if `is_due`.
 
-        The leader waits for this replica's sync, not for its state. So unless a read waits, it syncs first.
+        Without `is_due`, committed entries wait for the next tick. The leader waits for this replica's sync
+        and not for its state, so the sync comes first unless a read is waiting.
         """
         self._node.await_sync(self)
         if is_due and self.engine.commit_index > self.engine.applied_index:
@@ -535,7 +545,7 @@ class Group:
             self.fail(error)
 
     def fail(self, defect: Exception) -> None:
-        """A defect stops this replica only; the node's other groups continue."""
+        """Logs a defect and stops this replica. The node's other groups continue."""
         logger.error("group %d failed", self.id, exc_info=defect)
         self.stop(f"a defect in this replica, please report it: {defect!r}")
 
@@ -567,7 +577,7 @@ class Group:
             self._node.mark(self)
 
     def synced(self, durable_lsn: int) -> bool:
-        """The WAL is durable up to `durable_lsn`. Returns whether entries wait for a later sync."""
+        """Handles a WAL sync up to `durable_lsn`. Returns whether entries wait for a later sync."""
         journal, leadership = self.journal, self.leadership
         before = journal.durable_index
         journal.synced(durable_lsn)
@@ -581,16 +591,16 @@ class Group:
         return durable < journal.last_index
 
     def snapshot_installed(self, index: int) -> None:
-        """The state machine now has the state of a leader's snapshot at `index`."""
+        """Releases the callers whose index is covered by a leader's snapshot installed at `index`."""
         self._applier.waits.reached(index)
         self._node.mark(self)
 
     # ---- start and end -------------------------------------------------------------------------------
 
     def recover(self, known: int) -> None:
-        """After a restart: continues from what an earlier process knew of the log.
+        """Restores, after a restart, what the previous process knew about the log.
 
-        known: index up to which the log is known to be committed from another source.
+        `known` is an index up to which another source shows the log to be committed.
         """
         alone = len(self.members) == 1
         self._candidacy.keep_earlier_promise()
@@ -602,9 +612,10 @@ class Group:
             self._apply()
 
     def note_when_durable(self, lsn: int) -> None:
-        """Notes nothing beyond its base until `lsn`, its creation record, is durable.
+        """Stores no commit index beyond the base until the creation record at `lsn` is durable.
 
-        A leader's snapshot can come earlier. After a crash, its note would pass for proof of a lost log.
+        A leader's snapshot can arrive earlier. After a crash, its stored index would look like proof of a
+        lost log.
         """
         recall = self._recall
         recall.notes_to = self.created.base_index
@@ -615,7 +626,11 @@ class Group:
         self._node.when_durable(lsn, allow)
 
     def lead_when_durable(self, lsn: int) -> None:
-        """The group was created with every member's vote for this replica; see Engine.lead_first_term."""
+        """Makes this replica lead the first term once its creation record at `lsn` is durable.
+
+        The group must have been created with every member's vote for this replica; see
+        `Engine.lead_first_term`.
+        """
         self._candidacy.is_to_lead = True
         self._node.when_durable(lsn, self._lead_first_term)
 

@@ -27,7 +27,7 @@ class LogView(Protocol):
 
 
 class Extend(NamedTuple):
-    """Pass this append to the core: its first entry is new here.
+    """An append to pass to the core, trimmed so that its first entry is new here.
 
     Entries after prev_index conflict with it and are removed.
     """
@@ -38,19 +38,19 @@ class Extend(NamedTuple):
 
 
 class Present(NamedTuple):
-    """All entries are already here: confirm up to `index` and keep the entries behind it."""
+    """An append with nothing new. The replica confirms up to `index` and keeps any later entries."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
 
 
 class Mismatch(NamedTuple):
-    """The append does not continue this log: ask for entries after `resume_after`."""
+    """An append that does not continue this log. The replica asks for entries after `resume_after`."""
 
     resume_after: int
 
 
 class Broken(NamedTuple):
-    """The append contradicts a committed entry: this replica must stop."""
+    """An append that contradicts a committed entry. The replica must stop."""
 
     why: str
 
@@ -62,10 +62,10 @@ def check_append(log: LogView, commit_index: int, term: int, append: Append) -> 
     """Decides what an append of the current term means for this log.
 
     Args:
-        log: this replica's log.
-        commit_index: highest index that is known to be committed here (>= applied).
-        term: the current term, which is that of the message.
-        append: the message.
+        log: This replica's log.
+        commit_index: The highest index known to be committed here, which is at least the applied index.
+        term: The current term, which is also the message's term.
+        append: The leader's message.
     """
     prev_index, prev_term, _, entries = append
     base = log.base_index
@@ -92,7 +92,7 @@ def check_append(log: LogView, commit_index: int, term: int, append: Append) -> 
 
 
 def _first_new(log: LogView, prev_index: int, entries: tuple[tuple[int, bytes], ...]) -> int:
-    """Position of the first entry that is not in the log with the same term."""
+    """Returns the position of the first entry that is not in the log with the same term."""
     if prev_index == log.last_index:  # the common case: no entries after prev
         return 0
     for position, (entry_term, _) in enumerate(entries):
@@ -102,7 +102,7 @@ def _first_new(log: LogView, prev_index: int, entries: tuple[tuple[int, bytes], 
 
 
 def _mismatch(log: LogView, commit_index: int, prev_index: int) -> Mismatch:
-    """Where the leader should try next. Always before prev_index, so that every reply makes progress.
+    """Returns where the leader should try next: always before `prev_index`, to guarantee progress.
 
     D14: the leader uses these hints only to lower `next`, so the replies to several pipelined messages cannot
     undo each other.
@@ -118,20 +118,16 @@ def _mismatch(log: LogView, commit_index: int, prev_index: int) -> Mismatch:
 
 
 def follower_commit(commit_index: int, leader_commit: int, verified_index: int) -> int:
-    """A follower's commit index after a message of the leader.
+    """Returns a follower's new commit index after a message from the leader.
 
-    D3, D13: it never covers entries that were not matched with this leader's log.
-
-    Args:
-        commit_index: the current one, which never decreases.
-        leader_commit: the leader's.
-        verified_index: up to here this log matches the leader's in this term.
+    The index never decreases. It never rises beyond `verified_index`, up to which this log is known to match
+    the leader's in this term (D3, D13).
     """
     return max(commit_index, min(leader_commit, verified_index))
 
 
 def next_after_reply(match_index: int, next_index: int, reply: AppendReply) -> tuple[int, int]:
-    """(match, next) of a follower after its reply.
+    """Returns a follower's (match, next) indexes after its reply.
 
     D2: match never decreases, next stays above it, and a success never moves next back over entries in flight
     (etcd tracker/progress.go MaybeUpdate, MaybeDecrTo).
@@ -143,18 +139,21 @@ def next_after_reply(match_index: int, next_index: int, reply: AppendReply) -> t
 
 
 def committed_index(durable_indexes: list[int]) -> int:
-    """The highest index that is durable on a majority, from the durable indexes of all members."""
+    """Returns the highest index that is durable on a majority, given every member's durable index."""
     ordered = sorted(durable_indexes, reverse=True)
     return ordered[len(ordered) // 2]
 
 
 def snapshot_is_obsolete(log: LogView, commit_index: int, index: int, term: int) -> bool:
-    """D6: whether this replica already has everything in a snapshot. Installing it would undo entries."""
+    """Returns whether this replica already has everything in a snapshot.
+
+    Installing such a snapshot would undo entries (D6).
+    """
     return index <= commit_index or log.term_at(index) == term
 
 
 class Ballot:
-    """D8: counts the voters of one term, so that a repeated vote counts once."""
+    """Counts the voters of one term, so that a repeated vote counts once (D8)."""
 
     __slots__ = ("_granted", "_members", "term")
 
@@ -164,12 +163,11 @@ class Ballot:
         self._granted: set[int] = set()
 
     def grant(self, term: int, voter: int) -> bool:
-        """Takes a vote. Returns whether it is new and counts."""
+        """Records a vote. Returns whether it is new and counts."""
         if term != self.term or voter not in self._members or voter in self._granted:
             return False
         self._granted.add(voter)
         return True
 
     def has_majority(self) -> bool:
-        """Whether more than half of the members granted."""
         return len(self._granted) > len(self._members) // 2

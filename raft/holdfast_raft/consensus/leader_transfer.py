@@ -15,7 +15,11 @@ from holdfast_raft.transport.messages import TimeoutNow
 
 
 class LeaderTransfer:
-    """One group's transfers, one at a time. holds_proposals: they must be refused."""
+    """Runs one group's leadership transfers, one at a time.
+
+    Attributes:
+        holds_proposals: Whether new proposals must be refused.
+    """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
         self._group = group
@@ -28,7 +32,10 @@ class LeaderTransfer:
         self._asked = False  # the target was asked to start an election
 
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
-        """Calls done(node) once another node leads. None: the follower with the longest matching log."""
+        """Starts a transfer, and calls done(node) once another node leads.
+
+        If `to_node` is None, the target is the follower with the longest matching log.
+        """
         group = self._group
         if group.leadership is None or not group.is_leader:
             answer(done, NotLeader(group.leader))
@@ -55,7 +62,10 @@ class LeaderTransfer:
                 answer(replaced, NoQuorum("its target does not answer, and another transfer has begun"))
 
     def _is_target_silent(self) -> bool:
-        """A transfer over a broken link must not hold up the one that avoids the link."""
+        """Returns whether the current target has been silent for an election timeout.
+
+        A transfer over a broken link must not hold up one that avoids the link.
+        """
         assert self._group.leadership is not None, "it leads"
         heard_at = self._group.leadership.followers[self._target].heard_at
         return self._node.clock.monotonic() - heard_at > self._node.timing.timeout_max
@@ -72,7 +82,7 @@ class LeaderTransfer:
             self._asked = group.send(self._target, TimeoutNow())
 
     def end(self, outcome: int | RaftError) -> None:
-        """Another node leads, or the transfer failed."""
+        """Ends the transfer, and reports the new leader or the error to the caller."""
         done, self._done = self._done, None
         self.under_way = self.holds_proposals = False
         if done is not None:

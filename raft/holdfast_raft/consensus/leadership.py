@@ -1,6 +1,6 @@
 """What a leader knows of its followers in one term, and the decisions that follow from it.
 
-Created when a replica becomes leader, dropped when it stops. Pure.
+A `Leadership` is created when a replica becomes leader, and dropped when it stops leading. It does no I/O.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ _MATCH = attrgetter("match")
 
 
 class Leadership:
-    """See the module docstring. `followers` maps node to Progress.
+    """A leader's view of its followers during one term.
 
-    may_lease: false once it has asked a follower to take over, which may happen at any later time.
+    Attributes:
+        followers: The `Progress` of each follower, by node id.
+        may_lease: False once a follower was asked to take over, which it may do at any later time.
     """
 
     def __init__(self, term: int, others: Iterable[int], next_index: int, now: float) -> None:
@@ -30,7 +32,7 @@ class Leadership:
         self.may_lease = True
 
     def committed_index(self, own_durable_index: int) -> int:
-        """The highest index that is durable on a majority. The leader counts with its own durable index."""
+        """Returns the highest index that is durable on a majority, counting the leader's own disk."""
         if self._majority_of_others == 1:  # the usual case, without a call
             one, other = self._each[0].match, self._each[-1].match
             low, high = (one, other) if one < other else (other, one)
@@ -40,14 +42,17 @@ class Leadership:
         return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
 
     def all_have(self, index: int, is_connected: Callable[[int], bool]) -> bool:
-        """Whether a majority is connected, and all connected followers have `index` and need no probe."""
+        """Returns whether a majority is connected, and all connected followers are caught up to `index`."""
         connected = [progress for node, progress in self.followers.items() if is_connected(node)]
         return len(connected) >= self._majority_of_others and all(
             progress.match >= index and progress.phase is Phase.REPLICATE for progress in connected
         )
 
     def committed(self, index: int) -> bool:
-        """The commit index has risen. Followers that were needed for it are no spares. True: that is new."""
+        """Reassigns spares so that the followers that committed `index` are not among them.
+
+        Returns True if the followers were ranked again.
+        """
         for progress in self._each:
             if progress.match < index and not progress.is_spare:
                 self._rank(index)
@@ -62,7 +67,7 @@ class Leadership:
             progress.is_spare = place >= self._majority_of_others
 
     def confirmed_at(self, now: float) -> float:
-        """When the leader sent its latest message that a majority confirmed. For a group of one: now."""
+        """Returns the send time of the latest message that a majority confirmed, or `now` if alone."""
         if not self._majority_of_others:
             return now
         if self._majority_of_others == 1:  # the usual case, without sorting
@@ -71,12 +76,12 @@ class Leadership:
         return max(self._round_confirmed_at, times[self._majority_of_others - 1])
 
     def round_confirmed(self, sent_at: float) -> None:
-        """A barrier round sent at `sent_at` was confirmed by a majority."""
+        """Records that a majority confirmed the read round sent at `sent_at`."""
         if sent_at > self._round_confirmed_at:  # noqa: PLR1730 - max() costs more
             self._round_confirmed_at = sent_at
 
     def heard_quorum(self, now: float, within: float) -> bool:
-        """Check-quorum: whether a majority has replied within that many seconds."""
+        """Returns whether a majority has replied in the last `within` seconds (check-quorum)."""
         missing = self._majority_of_others
         for progress in self.followers.values():
             if now - progress.heard_at <= within:
@@ -84,18 +89,18 @@ class Leadership:
         return missing <= 0
 
     def grace(self, now: float) -> None:
-        """The loop stalled: replies may still be in sockets, so no follower counts as silent yet."""
+        """Counts all followers as recently heard after a loop stall, because replies may be unread."""
         for progress in self.followers.values():
             progress.heard_at = max(progress.heard_at, now - 0.1)
 
     def heard(self, node: int, now: float, confirmed_at: float | None = None) -> None:
-        """A follower replied in this term. confirmed_at: when this node sent what it replied to."""
+        """Records a follower's reply, in this term, to a message that was sent at `confirmed_at`."""
         progress = self.followers[node]
         progress.heard_at = now
         if confirmed_at is not None and confirmed_at > progress.confirmed_at:
             progress.confirmed_at = confirmed_at
 
     def most_caught_up(self, connected: Iterable[int]) -> int | None:
-        """The connected follower with the highest matching index."""
+        """Returns the connected follower with the highest matching index."""
         candidates = [(self.followers[node].match, -node) for node in connected if node in self.followers]
         return -max(candidates)[1] if candidates else None

@@ -24,7 +24,7 @@ from typing import NamedTuple, Protocol, overload
 from holdfast_raft.wal.wal import RecoveredGroup
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term); a command's first byte is PySyncObj's command type."""
+"""A log entry as (command, index, term). A command's first byte is PySyncObj's command type."""
 
 BASE_COMMAND = b"\x01"
 """PySyncObj's NO_OP, as the command of the base."""
@@ -43,18 +43,19 @@ class LogPosition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LogLimits:
-    """When a group's log is shortened, and how much of it one message carries.
+    """The limits that decide when a group's log is compacted, and how much one message carries.
 
     Attributes:
-        snapshot_after_bytes: a new snapshot is due after this many applied bytes.
-        trailing_bytes: entries covered by a snapshot that stay in memory for followers that lag a little.
-        append_entries: the most entries in one append.
-        bulk_bytes: appends of this size and more take the bulk lane.
-        copied_bytes: as trailing_bytes, while another node copies this group.
-        snapshot_rest: after some steps, the snapshots of a node pause this many times as long as those took.
+        snapshot_after_bytes: A new snapshot is due after this many applied bytes.
+        trailing_bytes: How much of the log that a snapshot covers stays in memory for slightly lagging
+            followers.
+        append_entries: The most entries in one append.
+        bulk_bytes: Appends of at least this size take the bulk lane.
+        copied_bytes: Replaces `trailing_bytes` while another node copies this group.
+        snapshot_rest: After some steps, a node's snapshots pause this many times as long as the steps took.
             Clients wait for the loop and none waits for a snapshot, so snapshots get a fifth of its time.
-        entry_bytes: what an entry counts for in trailing_bytes and copied_bytes, besides its data.
-        early_snapshot_bytes: the least log for which a snapshot is taken early (own_snapshots.py).
+        entry_bytes: The overhead of an entry that counts towards `trailing_bytes` and `copied_bytes`.
+        early_snapshot_bytes: The smallest log for which a snapshot is taken early (own_snapshots.py).
     """
 
     snapshot_after_bytes: int = 64 * 1024 * 1024
@@ -77,12 +78,12 @@ class GroupWal(Protocol):
 
 
 class Journal:
-    """See the module docstring. Only the journal changes its attributes.
+    """A group's in-memory log, which writes every change to the WAL. Its attributes are read-only.
 
     Attributes:
-        commands, terms: of the base and the entries.
-        base_index, last_index, last_term: the ends of the log.
-        durable_index: the last index known to be on disk.
+        commands, terms: The commands and terms of the base and of the entries after it.
+        base_index, last_index, last_term: The ends of the log.
+        durable_index: The last index known to be on disk.
     """
 
     def __init__(self, wal: GroupWal, recovered: RecoveredGroup) -> None:
@@ -111,12 +112,12 @@ class Journal:
         return bool(self._unsynced)
 
     def become_replica(self, term: int, vote: int | None) -> None:
-        """The log of a copy becomes that of a replica. Its creation record holds the first term and vote."""
+        """Turns a copy's log into a replica's, with the first term and vote from its creation record."""
         assert self._term == 0, "a copy takes no part in elections"
         self._term, self._vote = term, vote
 
     def synced(self, durable_lsn: int) -> None:
-        """Every record up to `durable_lsn` is on disk."""
+        """Advances `durable_index`, now that every record up to `durable_lsn` is on disk."""
         unsynced = self._unsynced
         while unsynced and unsynced[0][0] <= durable_lsn:
             self.durable_index = unsynced.popleft()[1]
@@ -126,13 +127,13 @@ class Journal:
         return sum(map(len, self.commands[max(0, index - self.base_index) + 1 :]))
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry (or the base) at `index`; None if it is not in memory."""
+        """Returns the term of the entry or base at `index`, or None if it is not in memory."""
         if self.base_index <= index <= self.last_index:
             return self.terms[index - self.base_index]
         return None
 
     def from_index(self, index: int, bytes_max: int, count_max: int) -> list[Entry]:
-        """Entries from `index` (> base_index) within the bounds, but at least one if there is any."""
+        """Returns entries from `index` (> base_index) within the limits, but at least one if any exist."""
         offset = index - self.base_index
         assert offset > 0, f"entry {index} is not held: the base is {self.base_index}"
         count = size = 0
@@ -144,9 +145,9 @@ class Journal:
         return self[offset : offset + count]
 
     def start_after(self, index: int, term: int) -> int:
-        """A durable snapshot covers everything up to (index, term): the WAL may free those entries.
+        """Lets the WAL free the entries up to (index, term), which a durable snapshot covers.
 
-        Keeps the entries behind it if the log contains (index, term), else drops the whole log. Returns the
+        Keeps the entries after it if the log contains (index, term), else drops the whole log. Returns the
         LSN of the BASE record.
         """
         keep_suffix = self.term_at(index) == term
@@ -217,7 +218,7 @@ class Journal:
         """Keeps the entries: the WAL may still copy them to a newer segment."""
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Not stored: after a restart the commit index is that of the snapshot (D12)."""
+        """Does nothing, because after a restart the commit index comes from the snapshot (D12)."""
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
         return self.base_index
@@ -237,7 +238,7 @@ class Journal:
         return self._vote
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
-        """Nothing is written periodically."""
+        """Does nothing, because this journal writes nothing periodically."""
 
     def __repr__(self) -> str:
         return (

@@ -1,4 +1,4 @@
-"""What a replica does with each message of the other members.
+"""Handles the messages that a replica receives from the other members.
 
 The term rule comes first (D5): a message of an old term has no effect. If it was a request, the sender
 receives the current term and steps down. A message of a later term ends the current one here. Pre-votes,
@@ -44,13 +44,11 @@ from holdfast_raft.transport.messages import (
 logger = logging.getLogger(__name__)
 
 APPLY_TOGETHER = 8
-"""A patient follower that gets entries one by one applies so many at once, or all at the next tick."""
+"""How many singly received entries a patient follower applies at once. A tick applies the rest."""
 _REPLICATE = Phase.REPLICATE
 
 
 class MessageHandler:
-    """See the module docstring."""
-
     def __init__(
         self,
         group: GroupView,
@@ -71,7 +69,7 @@ class MessageHandler:
         self._transfer = transfer
 
     def receive(self, sender: int, message: RaftMessage) -> None:
-        """Takes a message that names this group."""
+        """Handles a message addressed to this group."""
         group = self._group
         if group.stopped or sender not in self._others:
             return
@@ -119,7 +117,7 @@ class MessageHandler:
         return True
 
     def take_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:
-        """A follower has the entries up to `index` durably."""
+        """Records that a follower has made the entries up to `index` durable."""
         group = self._group
         leadership = group.leadership
         if leadership is None or term != leadership.term or sender not in self._others:
@@ -138,7 +136,7 @@ class MessageHandler:
     # ---- the general path ----------------------------------------------------------------------------
 
     def _take_replica_notice(self, sender: int, body: ReplicaRetired | ReplicaCreated) -> None:
-        """A member's replica was retired, or created."""
+        """Handles the notice that a member's replica was retired or created."""
         if isinstance(body, ReplicaRetired):
             logger.warning("group %d is retired on node %d", self._group.id, sender)
         elif self._group.leadership is not None:
@@ -147,7 +145,7 @@ class MessageHandler:
             self._candidacy.take_new_replica(sender)
 
     def _take_current(self, sender: int, term: int, body: MessageBody) -> None:
-        """A message of the current term or a later one."""
+        """Handles a message of the current term or a later one."""
         if isinstance(body, Vote):
             self._candidacy.take_vote_request(sender, term, body)
         elif isinstance(body, Append):
@@ -161,7 +159,7 @@ class MessageHandler:
             self._take_reply(sender, term, body)
 
     def _take_reply(self, sender: int, term: int, body: MessageBody) -> None:
-        """A reply, or a leader's request, of exactly the current term."""
+        """Handles a reply, or a leader's request, of exactly the current term."""
         group = self._group
         if isinstance(body, AppendReply):
             self._take_append_reply(sender, body)
@@ -205,7 +203,7 @@ class MessageHandler:
         follower.replied(reply)
 
     def _take_match_notice(self, index: int) -> None:
-        """The leader reports what this replica has confirmed. A shorter log has lost synced entries."""
+        """Stops the replica if its log ends before `index`, which the leader says it had confirmed."""
         last = self._group.journal.last_index
         if last < index:
             self._group.stop(
@@ -223,9 +221,9 @@ class MessageHandler:
     # ---- a group's part of messages between nodes ----------------------------------------------------
 
     def take_heartbeat(self, sender: int, beat: Heartbeat, echoed_at: float | None, now: float) -> int | None:
-        """Takes a leader's heartbeat. Returns None if it is accepted, else the term to reply with (D17).
+        """Handles a leader's heartbeat. Returns None if accepted, or else the term to reply with (D17).
 
-        echoed_at: when this node sent the reply that the heartbeat echoes.
+        `echoed_at` is when this node sent the reply that the heartbeat echoes.
         """
         group, engine = self._group, self._engine
         if group.stopped or sender not in self._others:
@@ -246,7 +244,7 @@ class MessageHandler:
         return None
 
     def take_commit(self, sender: int, term: int, commit_index: int) -> None:
-        """Takes a commit index. It counts only from the leader that this replica follows."""
+        """Advances the commit index if the sender is the leader that this replica follows."""
         engine = self._engine
         if term == engine.term and sender == engine.leader and not self._group.stopped:
             engine.advance_commit(commit_index)
@@ -254,7 +252,7 @@ class MessageHandler:
                 self._node.mark_log(self._group)
 
     def take_term(self, sender: int, term: int) -> None:
-        """A member refused a heartbeat or a barrier and replied with its term."""
+        """Steps down if a member refused a heartbeat or a barrier with a later term."""
         if sender in self._others and term > self._group.term and not self._group.stopped:
             self._engine.step_down(term)
             self._group.update_role()

@@ -2,7 +2,7 @@
 
 A snapshot is due when enough bytes were applied since the last one, when the WAL needs room, or when a
 follower or a copy needs one. It starts when the disk has room for it, and is written in small steps, at the
-pace that all groups share (snapshots/pace.py). Once its file is durable, the log starts behind it: the WAL
+pace that all groups share (snapshots/pace.py). Once its file is durable, the log starts after it: the WAL
 may free the entries it covers. Some of them stay in memory for followers that lag a little.
 
 An *early* snapshot shortens the replay after a restart. It is taken when the log is large beside the
@@ -30,25 +30,35 @@ from holdfast_raft.wal.wal import Created
 logger = logging.getLogger(__name__)
 
 TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 500, 4 << 20, 0.002
-"""One step of freeing the log, and the seconds between two. It may have 200 000 entries."""
+"""The limits of one step of freeing the log, and the seconds between steps.
+
+A log may have 200 000 entries.
+"""
 EARLY_PRICE = 2
 """The bytes of entries that pay for one byte of an early snapshot."""
 PACKING_MIN = 0.25
-"""A state that compresses better still takes the time to write its pages."""
+"""The lowest compression ratio assumed in a snapshot's cost.
+
+A state that compresses better still takes the time to write its pages.
+"""
 QUIET_S = 0.5
 """Writes have stopped if no entry was applied for this long."""
 QUIET_LOG_SHARE = 1 / 64
-"""Of a snapshot. A shorter log takes less time to replay than the snapshot takes to load."""
+"""The smallest log, as a fraction of the snapshot size, that earns a snapshot when writes stop.
+
+A shorter log takes less time to replay than the snapshot takes to load.
+"""
 
 
 class OwnSnapshots:
-    """See the module docstring.
+    """Schedules and takes the snapshots of one replica.
 
     Attributes:
-        position: of the latest durable snapshot; the start of the log while there is none.
-        is_wanted: one is to be taken in the next turn in which that is possible.
-        is_unfit: the latest is missing, unreadable or badly packed, so one is taken even at its position.
-        has_failed: the last one could not be written.
+        position: The position of the latest durable snapshot, or the start of the log if there is none.
+        is_wanted: Whether to take a snapshot in the next turn that allows it.
+        is_unfit: Whether the latest snapshot is missing, unreadable or badly packed, so that a new one is
+            taken even at the same position.
+        has_failed: Whether the last snapshot could not be written.
     """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
@@ -59,17 +69,17 @@ class OwnSnapshots:
         self.is_wanted = self.has_failed = False
         self.is_unfit = self.latest() is None
         self._packing = 0.0  # the size of the latest snapshot, divided by its estimate
-        self._frozen_bytes = 0  # the estimate for the one that is being taken
+        self._frozen_bytes = 0  # the estimated size of the snapshot being taken
         self._credit_bytes = 0
-        self._is_early = False  # the one that is wanted or being taken
-        self._may_wait = False  # nothing needs the one that is wanted
+        self._is_early = False  # whether the wanted or running snapshot is an early one
+        self._may_wait = False  # nothing depends on the wanted snapshot
         self._is_watching = False
         self._taking: SnapshotCapture | None = None
         self._applied_bytes = 0  # since the last snapshot
         self._keep_after = float("inf")
 
     def latest(self) -> SnapshotInfo | None:
-        """The latest snapshot of this group's own state. Raises SnapshotDamaged, OSError."""
+        """Returns the latest snapshot of this group's own state. May raise SnapshotDamaged or OSError."""
         info = self._node.store.latest(self._group.id)
         return None if info is None or is_from_source(info, self._group.created) else info
 
@@ -100,7 +110,7 @@ class OwnSnapshots:
             self._node.call_later(QUIET_S, lambda: self._watch_log(log_bytes))
 
     def _image_bytes(self) -> int:
-        """Returns an upper bound for the size of the next snapshot. 0: unknown."""
+        """Returns an upper bound on the size of the next snapshot, or 0 if it is unknown."""
         return self._node.room.image_bytes(self._group.id) or 0
 
     @property
@@ -109,7 +119,7 @@ class OwnSnapshots:
         return self._taking is not None
 
     def want(self) -> None:
-        """Requests a snapshot. If one is being taken, that one serves."""
+        """Requests a snapshot, unless one is already being taken."""
         if self._taking is None:
             self.is_wanted, self._may_wait = True, False
             self._node.mark(self._group)
@@ -120,7 +130,7 @@ class OwnSnapshots:
         self.want()
 
     def keep_entries_after(self, index: int | None) -> None:
-        """Keeps the entries after `index` in memory for a copy of this group. None: there is no copy."""
+        """Keeps the entries after `index` in memory for a copy of this group. Pass None to stop."""
         self._keep_after = float("inf") if index is None else index
 
     @property
@@ -149,15 +159,15 @@ class OwnSnapshots:
             pace.work(lambda: self._take_step(is_receiving), node, rest_factor)
             if not (pace.is_resting and self._can_continue()):
                 return
-        # Also right after its own slice: on a busy loop the rest ends before the group's next turn, and only
-        # those who wait for that end can catch up.
+        # The group waits even right after its own slice. On a busy loop the rest ends before the group's next
+        # turn, and only groups that wait for that end can catch up.
         pace.wait(self._group.id, self._group.turn, is_under_way=self._taking is not None)
 
     def _can_continue(self) -> bool:
         return self._taking is not None and self._taking.wants_turn
 
     def _take_step(self, is_receiving: Callable[[], bool]) -> bool:
-        """Returns whether another step can follow immediately."""
+        """Starts or advances the snapshot. Returns whether another step can follow immediately."""
         if self._taking is not None:
             self._taking.step()
         else:
@@ -244,7 +254,7 @@ class OwnSnapshots:
             self._node.room.release(self._group.id)
 
     def installed(self, position: LogPosition) -> None:
-        """A leader's snapshot at `position` is durable and installed."""
+        """Records that a leader's snapshot at `position` is durable and installed."""
         self.position = position
         self._applied_bytes = 0
 
@@ -267,7 +277,7 @@ class OwnSnapshots:
 
 
 def is_from_source(info: SnapshotInfo, created: Created) -> bool:
-    """Whether a replica's snapshot still holds the state of the group that it was copied from."""
+    """Returns whether a replica's snapshot still holds the state of the group it was copied from."""
     return info.index < created.base_index or (created.snapshot_crc != 0 and info.crc == created.snapshot_crc)
 
 

@@ -4,7 +4,7 @@
     REPLICATE  several appends in flight, up to a window; `next` runs ahead of `match`
     SNAPSHOT   the follower needs entries that are no longer in the log; it receives a snapshot
 
-Invariant: match < next. After etcd-io/raft tracker/progress.go. Pure.
+Invariant: match < next. The module does no I/O, and is modelled on etcd-io/raft tracker/progress.go.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Phase(Enum):
     SNAPSHOT = "snapshot"
 
 
-_PROBE, _REPLICATE = Phase.PROBE, Phase.REPLICATE  # an enum is slow to look into
+_PROBE, _REPLICATE = Phase.PROBE, Phase.REPLICATE  # enum member lookups are slow
 
 # A follower's disk may be slow, and its replies to snapshot chunks wait for the disk.
 _QUIET_TICKS_MAX = {
@@ -70,14 +70,14 @@ class Progress:
         self.bulk_until = 0  # appends up to here took the bulk lane; until they match, later ones must too
         self.is_spare = False  # the majority is complete without it
         self.is_patient = False  # nobody waits for its state
-        self.hurried_until = float("-inf")  # replies that say so are not believed before
+        self.hurried_until = float("-inf")  # until then, replies that claim to be patient are not believed
         self.commit_sent = 0  # the last commit index sent to it
         self._in_flight: deque[tuple[int, int]] = deque()  # (last index, bytes)
         self._in_flight_bytes = 0
         self._quiet_ticks = 0
 
     def may_send(self) -> bool:
-        """Whether another append may be sent now."""
+        """Returns whether another append may be sent now."""
         if self.phase is _PROBE:
             return not self.probe_pending
         return (
@@ -87,7 +87,7 @@ class Progress:
         )
 
     def sent(self, last_index: int, size_bytes: int) -> None:
-        """An append that ends with `last_index` was sent."""
+        """Records that an append ending with `last_index` was sent."""
         if self.phase is _PROBE:
             self.probe_pending = True
             self._quiet_ticks = 0
@@ -97,14 +97,14 @@ class Progress:
         self._in_flight_bytes += size_bytes
 
     def has_lost(self, reply: AppendReply) -> bool:
-        """Whether the follower's log may end before an entry that it has confirmed.
+        """Returns whether the follower's log may end before an entry that it has confirmed.
 
         Only the follower can be certain: this reply may be older than a later success.
         """
         return not reply.matched and self.phase is _PROBE and reply.index < self.match
 
     def replied(self, reply: AppendReply) -> bool:
-        """Takes a reply of this term. Returns whether match rose."""
+        """Handles a reply of this term. Returns whether `match` rose."""
         if not reply.matched and self.phase is _REPLICATE and reply.index < self.match:
             return False  # older than a success that has arrived
         self._quiet_ticks = 0
@@ -122,7 +122,7 @@ class Progress:
         return self.match > before
 
     def confirmed(self, index: int) -> None:
-        """As `replied`, for a success while it replicates."""
+        """Handles a successful reply in the REPLICATE phase. This is a fast path for `replied`."""
         self._quiet_ticks, in_flight = 0, self._in_flight
         if index > self.match:
             self.match = index
@@ -132,7 +132,7 @@ class Progress:
                 self._in_flight_bytes -= in_flight.popleft()[1]
 
     def hurry(self, now: float) -> None:
-        """Somebody waits for its state. A reply that it has made before may still arrive."""
+        """Marks the follower as not patient for HURRY_S, because its older replies may still arrive."""
         self.is_patient, self.hurried_until = False, now + HURRY_S
 
     def heard_snapshot(self) -> None:
@@ -147,27 +147,27 @@ class Progress:
         return self._quiet_ticks >= _QUIET_TICKS_MAX[self.phase]
 
     def reconnected(self) -> None:
-        """A new connection: messages sent before may be lost, so it is probed from the last match."""
+        """Probes from the last match after a reconnect, because earlier messages may have been lost."""
         self.next = self.match + 1 if self.match else self.next
         self.bulk_until = 0
         self._become(Phase.PROBE)
 
     def restart(self) -> None:
-        """No reply for too long on an open connection: it is probed from the last match."""
+        """Probes from the last match after a long silence on an open connection."""
         self.next = self.match + 1 if self.match else self.next
         self._become(Phase.PROBE)
 
     def back_off(self) -> None:
-        """The follower cannot receive the snapshot now: it is probed again after some ticks."""
+        """Delays the next probe by some ticks, because the follower cannot receive the snapshot now."""
         self.restart()
         self.probe_pending = True
 
     def needs_snapshot(self) -> None:
-        """Its next entry is no longer in the log."""
+        """Enters the SNAPSHOT phase, because the follower's next entry is no longer in the log."""
         self._become(Phase.SNAPSHOT)
 
     def snapshot_installed(self, index: int) -> None:
-        """It has installed a snapshot at `index` durably."""
+        """Resumes probing after the follower has durably installed a snapshot at `index`."""
         self.match = max(self.match, index)
         self.next = self.match + 1
         self._become(Phase.PROBE)

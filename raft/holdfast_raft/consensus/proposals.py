@@ -32,7 +32,10 @@ AppliedDone = Callable[[RaftError | None], None]
 
 @dataclass(slots=True)
 class EntryTimes:
-    """When an entry was proposed, durable on the leader, and committed: monotonic seconds; 0: not yet."""
+    """The monotonic times at which an entry was proposed, durable on the leader, and committed.
+
+    A time is 0 until the event has happened.
+    """
 
     proposed_at: float
     durable_at: float = 0.0
@@ -76,7 +79,7 @@ class Proposals:
                 proposal.times.committed_at = now
 
     def take(self, index: int, term: int) -> Proposal | None:
-        """The proposal that became the entry (index, term). A proposal that another entry replaced fails."""
+        """Removes and returns the proposal for (index, term), or fails it if another entry replaced it."""
         proposal = self._by_index.pop(index, None)
         if proposal is None:
             return None

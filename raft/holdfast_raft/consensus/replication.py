@@ -1,7 +1,7 @@
 """Sends a leader's log to its followers, as entries or as a snapshot, and receives a snapshot as a follower.
 
 The leader sends every follower what its Progress allows. A follower whose next entry is no
-longer in the log receives the leader's latest snapshot in chunks and continues with the entries behind it.
+longer in the log receives the leader's latest snapshot in chunks and continues with the entries after it.
 
 How a follower takes entries: `Engine.take_append`. How a replica takes its own snapshots: own_snapshots.py.
 """
@@ -27,14 +27,17 @@ logger = logging.getLogger(__name__)
 
 APPEND_BYTES_MAX = 1024 * 1024
 BULK_QUEUED_MAX = 16 * 1024 * 1024
-"""For all groups together, on the bulk lane to one peer. The transport ends a connection at 64 MiB."""
+"""The most bytes that all groups may queue on one peer's bulk lane.
+
+The transport closes a connection at 64 MiB.
+"""
 HELD_MAX = 64
-"""Entries that may wait for a patient spare."""
-_PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # an enum is slow to look into
+"""The most entries that may be held back from a patient spare follower."""
+_PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # enum lookups are slow
 
 
 class Replication:
-    """What one replica sends as a leader, and the snapshot that it receives as a follower."""
+    """Sends entries and snapshots as a leader, and receives snapshots as a follower."""
 
     def __init__(self, group: GroupView, node: GroupContext, snapshots: OwnSnapshots) -> None:
         self._group = group
@@ -45,15 +48,16 @@ class Replication:
         self._sending: dict[int, SnapshotSender] = {}
         self._receiving: SnapshotReceiver | None = None
         self._room = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
-        self._append: RaftMessage | None = None  # within one `send`, so that the transport encodes it once
+        # Reused within one `send`, so that the transport encodes the message only once.
+        self._append: RaftMessage | None = None
         commits = node.commits
         self._notices, self._hedges, self._patients = commits.notices, commits.hedges, commits.patients
-        self._is_noticed = self._is_hedged = False  # it may have a call there
+        self._is_noticed = self._is_hedged = False  # whether a delayed notice or hedge may be pending
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
     def send(self, leadership: Leadership) -> None:
-        """Sends the followers the entries that they lack. What has to wait: node/commit_notices.py."""
+        """Sends the followers the entries that they lack, except what node/commit_notices.py delays."""
         journal, commit_index = self._journal, self._engine.commit_index
         last_index, is_holding = journal.last_index, False
         for peer, progress in leadership.followers.items():
@@ -81,7 +85,7 @@ class Replication:
             self._notices.cancel(self._group.id)
 
     def committed(self, leadership: Leadership, now: float) -> None:
-        """The commit index has risen. Schedules a commit notice, which is sent if no append follows."""
+        """Handles a rise of the commit index, and schedules a notice in case no append follows."""
         number, journal, index = self._group.id, self._journal, self._engine.commit_index
         if leadership.committed(index) or journal.durable_index < index:  # a spare is needed now
             self._node.mark_unsent(self._group)
@@ -95,7 +99,7 @@ class Replication:
             self._notices.add(number, self._tell_eager, now)
 
     def _owes_notice(self, leadership: Leadership) -> bool:
-        """Whether a follower for whose state somebody waits lacks the commit index."""
+        """Returns whether a connected follower that is not patient lacks the commit index."""
         for peer, progress in leadership.followers.items():
             is_owed = not progress.is_patient and progress.commit_sent < self._engine.commit_index
             if is_owed and self._is_connected(peer):
@@ -117,7 +121,7 @@ class Replication:
                 return
 
     def _send_row(self, peer: int, progress: Progress) -> bool:
-        """The steady state: small entries of this term, for a follower that replicates. False: not that."""
+        """Sends small entries of this term to a replicating follower, or returns False in other cases."""
         journal, engine, limits = self._journal, self._engine, self._node.log_limits
         term, previous = engine.term, progress.next - 1
         at = progress.next - journal.base_index
@@ -134,7 +138,7 @@ class Replication:
         return True
 
     def _send_append(self, peer: int, progress: Progress) -> bool:
-        """False: the connection takes nothing now, and `tick` tries again."""
+        """Sends one append. Returns False if the connection cannot accept it, and `tick` then retries."""
         journal, engine, node, previous = self._journal, self._engine, self._node, progress.next - 1
         taken = journal.from_index(progress.next, APPEND_BYTES_MAX, node.log_limits.append_entries)
         if progress.phase is _PROBE and progress.match < progress.bulk_until:
@@ -158,7 +162,7 @@ class Replication:
         if (message := RaftMessage(group.id, group.engine.term, append)) != self._append:
             self._append = message
         assert self._append is not None
-        self._node.rows.send()  # they may have its earlier entries
+        self._node.rows.send()  # the pending rows may hold this group's earlier entries
         return self._node.post(peer, self._append, 0, bulk=bulk)
 
     def _feed_spares(self) -> None:
@@ -175,7 +179,7 @@ class Replication:
                     self._tell_commit(peer, progress)
 
     def hurry(self, peer: int) -> None:
-        """A follower is no longer patient."""
+        """Marks a follower as no longer patient, and sends it the commit index."""
         if (leadership := self._group.leadership) is not None:
             leadership.followers[peer].hurry(self._node.clock.monotonic())
             self.send_commit(peer)
@@ -194,7 +198,10 @@ class Replication:
             self._tell_commit(peer, leadership.followers[peer])
 
     def _tell_commit(self, peer: int, progress: Progress) -> None:
-        """Not while entries are on the bulk lane: the index would overtake them, and have no effect."""
+        """Sends a follower the commit index if it is new, unless entries are on the bulk lane.
+
+        The index would overtake those entries, and have no effect.
+        """
         engine = self._group.engine
         # Decided before the entries leave, because a patient follower does not act on the index in a row.
         is_news = progress.commit_sent < engine.commit_index
@@ -207,7 +214,7 @@ class Replication:
             self._node.commits.tell(peer, self._group.id, engine.term, engine.commit_index)
 
     def tick(self) -> None:
-        """Once a heartbeat while leading: starts over with followers that have not replied for too long."""
+        """Probes followers that have been silent for too long. A leader calls this at every heartbeat."""
         leadership = self._group.leadership
         if leadership is None:
             return
@@ -220,7 +227,7 @@ class Replication:
                 self._node.mark(self._group)
 
     def reconnected(self, peer: int) -> None:
-        """A new connection to a follower: everything sent on the old one may be lost."""
+        """Restarts replication on a new connection, because anything sent on the old one may be lost."""
         self._stop_sending(peer)
         leadership = self._group.leadership
         if leadership is not None:
@@ -276,7 +283,7 @@ class Replication:
         progress.back_off()
 
     def take_snapshot_reply(self, peer: int, reply: SnapshotReply) -> None:
-        """A follower's reply to a chunk."""
+        """Handles a follower's reply to a snapshot chunk."""
         leadership = self._group.leadership
         sending = self._sending.get(peer)
         if leadership is None:
@@ -302,17 +309,17 @@ class Replication:
     # ---- follower: receiving a snapshot --------------------------------------------------------------
 
     def is_receiving(self) -> bool:
-        """Whether a leader's snapshot is on its way in. Drops a part of one that the log has passed."""
+        """Returns whether a leader's snapshot is being received. Aborts one that the log has passed."""
         receiving = self._receiving
         if receiving is not None and not receiving.finishing and receiving.index <= self._group.commit_index:
             self._abort_receiving()
         return self._receiving is not None
 
     def take_chunk(self, leader: int, chunk: SnapshotChunk) -> None:
-        """A chunk from the leader of the current term."""
+        """Handles a snapshot chunk from the leader of the current term."""
         group = self._group
         if snapshot_is_obsolete(group.journal, group.commit_index, chunk.index, chunk.snapshot_term):
-            # D6: this replica has everything in it, so the leader may continue with the entries behind it.
+            # D6: this replica has everything in it, so the leader may continue with the entries after it.
             self._reply(
                 leader, SnapshotReply(chunk.index, chunk.number, True, False), group.journal.appended_lsn
             )
@@ -351,7 +358,7 @@ class Replication:
     def _received(
         self, receiving: SnapshotReceiver, last: SnapshotChunk, error: BaseException | None
     ) -> None:
-        """The file of a complete snapshot is durable, or could not be written."""
+        """Installs a received snapshot once its file is durable, or reports that the write failed."""
         group = self._group
         if self._receiving is not receiving or group.stopped:
             return
@@ -380,10 +387,11 @@ class Replication:
         self._snapshots.remove_older(lsn)
 
     def _load_in_place(self, index: int) -> Builder | None:
-        """Frees the state, and builds the next one from the received file. None: the replica has stopped.
+        """Frees the state and builds the next from the received file, or stops the replica on failure.
 
-        It blocks the loop, so that nobody sees the replica without a state. Only here is the image checked.
-        A bad one is removed, so that the next process starts from the earlier snapshot and its log.
+        Returns None if the replica has stopped. This blocks the loop, so that nobody sees the replica without
+        a state. The image is not checked before this point. A bad one is removed, so that the next process
+        starts from the earlier snapshot and its log.
         """
         group, store = self._group, self._node.store
         self._node.drop_state(group.id)
@@ -411,6 +419,6 @@ class Replication:
         self._group.send(leader, body, lsn)
 
     def close(self) -> None:
-        """The replica stops: no file stays open."""
+        """Aborts all snapshot transfers, so that a stopped replica leaves no file open."""
         self.stopped_leading()
         self._abort_receiving()

@@ -18,7 +18,7 @@ TURN_S = 0.02
 
 
 class ApplyQueue:
-    """See the module docstring."""
+    """Shares each turn's time for applying entries among the groups of a node."""
 
     def __init__(self, clock: Clock, request_turn: Callable[[], None]) -> None:
         self._waiting: dict[int, GroupView] = {}
@@ -28,14 +28,14 @@ class ApplyQueue:
         self._has_time = True
 
     def begin_turn(self) -> None:
-        """Renews the time, and gives it to the waiting groups."""
+        """Resets the time budget, and runs the waiting groups first."""
         self._spent_s, self._has_time = 0.0, True
         waiting, self._waiting = self._waiting, {}
         for group in waiting.values():
             group.advance()
 
     def run(self, group: GroupView, apply: Callable[[], None]) -> None:
-        """As `GroupContext.apply_in_time`."""
+        """Calls `apply` if this turn has time left, and otherwise queues the group for the next turn."""
         if not (self._has_time or group.is_vital):
             self._waiting[group.id] = group
             self._request_turn()

@@ -22,7 +22,10 @@ OWN = 0
 """Stands for this node among the ids of its peers."""
 _DAY_MS = 86_400_000
 JUMP_MS = 4 * _DAY_MS
-"""A whole cluster in a laptop's virtual machine sees a true jump after a long weekend."""
+"""The largest forward jump that is believed immediately.
+
+A whole cluster in a laptop's virtual machine sees a true jump after a long weekend.
+"""
 PROBATION_S_MAX = 3600.0
 
 
@@ -43,7 +46,7 @@ class JumpFilter:
         self._clocks.pop(node, None)
 
     def believed(self, offsets_ms: Mapping[int, float], now: float) -> dict[int, float]:
-        """Takes the present offsets by node, and returns those that the groups should follow."""
+        """Returns the offsets that the groups should follow, given the current offsets by node."""
         jumped = {
             node
             for node, offset_ms in offsets_ms.items()

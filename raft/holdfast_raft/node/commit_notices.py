@@ -28,9 +28,9 @@ Send = Callable[[], None]
 
 
 class Delayed:
-    """At most one call for each group. When the oldest is due, all are made. Implements context.Delayed.
+    """Holds at most one delayed call per group, and makes all of them when the oldest is due.
 
-    due_at: may be too early, after the oldest was cancelled.
+    It implements `context.Delayed`. `due_at` may be too early after the oldest call was cancelled.
     """
 
     def __init__(self, delay: float) -> None:
@@ -39,7 +39,7 @@ class Delayed:
         self._delay = delay
 
     def add(self, group: int, send: Send, now: float) -> None:
-        """Without effect if the group has a call."""
+        """Schedules a call for the group, unless it already has one."""
         if not self.waiting:
             self.due_at = now + self._delay
         if group not in self.waiting:
@@ -52,7 +52,7 @@ class Delayed:
                 self.due_at = _NEVER
 
     def run(self, now: float) -> None:
-        """Call it from `due_at` on."""
+        """Makes all calls if the oldest is due. Call this from `due_at` on."""
         self.due_at = next(iter(self.waiting.values()))[0] if self.waiting else _NEVER
         if now >= self.due_at:
             self.run_all()
@@ -64,15 +64,15 @@ class Delayed:
 
 
 class CommitNotices:
-    """What the groups that this node leads have put off. Implements context.Notices.
+    """The messages that this node's leaders have postponed. Implements `context.Notices`.
 
     Attributes:
-        notices, hedges, patients: by the delay of their name.
-        told: by peer, the indexes for the next message.
+        notices, hedges, patients: The calls that wait for COMMIT_DELAY, HEDGE_DELAY and PATIENT_DELAY.
+        told: The commit indexes for the next message, by peer.
     """
 
     def __init__(self, clock: Clock, post: Callable[[int, PeerMessage, int], bool]) -> None:
-        """post: takes a node, a message, and the LSN that it depends on."""
+        """Sends through `post`, which takes a node, a message, and the LSN that the message depends on."""
         self.notices, self.hedges = Delayed(COMMIT_DELAY), Delayed(HEDGE_DELAY)
         self.patients = Delayed(PATIENT_DELAY)
         self.told: defaultdict[int, list[tuple[int, int, int]]] = defaultdict(list)

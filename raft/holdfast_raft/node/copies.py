@@ -1,4 +1,4 @@
-"""The copies of groups on one node: those that it makes, and those that other nodes make from it.
+"""Manages the group copies that a node receives, and the copies that it serves to other nodes.
 
 A copy becomes a replica in these steps:
 1. `start` writes a COPYING record. `Copy` (copy_receiver.py) then receives the source's state and entries.
@@ -25,7 +25,11 @@ CopyMessage = CopyPull | CopyChunk | CopyEntries | CopyRefused
 
 
 class Copies:
-    """See the module docstring. table: the running copies, by the id of the group that each is to become."""
+    """Starts, promotes and drops a node's copies of groups.
+
+    Attributes:
+        table: The running copies, by the id of the group that each will become.
+    """
 
     def __init__(self, node: GroupContext, wal: Wal, replicas: Replicas) -> None:
         self.table: dict[int, Copy] = {}
@@ -75,7 +79,7 @@ class Copies:
         self._replicas.retire(group)
 
     def unfinished(self) -> dict[int, int]:
-        """Copies that an earlier process did not finish, with their sources."""
+        """Returns the copies that an earlier process did not finish, with their sources."""
         return {
             group: facts.copying
             for group, facts in self._wal.groups()

@@ -4,7 +4,7 @@ A shard moves to another node, is split or is merged in this way: the node copie
 id of the group that is to replace it.
 
 1. The copy requests a snapshot from any node that has a replica of the source.
-2. It requests the committed entries behind the snapshot, applies each, and writes it to its own log.
+2. It requests the committed entries after the snapshot, applies each, and writes it to its own log.
 3. When its owner sees the entry that ends the source, the copy becomes a replica (`Copies.promote`).
 
 Invariants:
@@ -43,11 +43,11 @@ RETRY_PAUSE = 0.1
 PULL_BYTES_MAX = 1024 * 1024
 PULL_BYTES_MIN = 4096
 PULL_SECONDS = 0.25
-"""One request asks for about as much as the rate allows in this time, within the two bounds."""
+"""The seconds of the copy's rate that one request asks for, within the two bounds above."""
 BURST_SECONDS = 0.05
-"""After a pause the copy may exceed its rate by what it allows in this time."""
+"""The seconds of its rate that a copy may use as a burst after a pause."""
 UNSYNCED_BYTES_MAX = 4 * 1024 * 1024
-"""Entries that are not on disk are counted up to this size. With more, the copy is too far behind anyhow."""
+"""The limit up to which unsynced entries are counted. With more, the copy is too far behind anyway."""
 
 NO_POSITION = LogPosition(0, 0)
 
@@ -64,12 +64,12 @@ class _Receiving:
         self.writing = ChunkWriter(writer, files)
 
     def expects(self, chunk: CopyChunk) -> bool:
-        """Whether it is the next chunk of the same snapshot."""
+        """Returns whether `chunk` is the next chunk of this snapshot."""
         received = (chunk.index, chunk.snapshot_term), chunk.crc, chunk.number
         return received == (self.position, self.crc, self.next_number)
 
     def take(self, chunk: CopyChunk, written: Callable[[], None]) -> None:
-        """Raises CorruptImage."""
+        """Feeds a chunk to the builder and the file. Raises CorruptImage if either fails."""
         if self.writing.failed is not None:
             raise CorruptImage(f"the snapshot could not be written: {self.writing.failed}")
         self.builder.feed(chunk.data)
@@ -78,17 +78,17 @@ class _Receiving:
 
 
 class Copy:
-    """See the module docstring. Created by `Driver.start_copy`.
+    """A copy of another group that this node is receiving. `Driver.start_copy` creates it.
 
     Attributes:
-        index, term: position of the last applied entry; 0: there is no state yet.
-        commit_index: the source's, as last received.
-        heard_at: when it was received, in monotonic seconds; -inf: never. Only nodes that know the source's
+        index, term: The position of the last applied entry, or 0 if there is no state yet.
+        commit_index: The source's commit index, as last received.
+        heard_at: The monotonic time at which it was received, or -inf. Only nodes that know the source's
             leader count.
-        bytes_copied: received so far.
-        problem: why the copy makes no progress at the moment; empty if it does.
-        failed: an entry could not be applied; see the module docstring.
-        ended: dropped, or a replica now.
+        bytes_copied: The number of bytes received so far.
+        problem: Why the copy is not making progress, or empty if it is.
+        failed: Whether an entry could not be applied. The copy then waits to be dropped.
+        ended: Whether the copy was dropped or has become a replica.
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class Copy:
         self._applied = applied
         self._behind_bytes = 0
         self._next_node = 0  # position in from_nodes
-        self._asked: int | None = None  # the node that has a request of this copy
+        self._asked: int | None = None  # the node whose reply is outstanding
         self._requests = 0
         self._next_request_at = float("-inf")  # when the rate allows another request
         self._receiving: _Receiving | None = None
@@ -132,7 +132,7 @@ class Copy:
         self._base_is_durable = False
         self._taking: SnapshotCapture | None = None
         self._since_snapshot = 0  # bytes applied
-        self._snapshot_index = 0  # of the latest snapshot behind which the log starts
+        self._snapshot_index = 0  # the index of the snapshot after which the log starts
         self._needs_snapshot = False  # the machine has a state that the log does not continue
         lsn = wal.begin_copy(group, source)
         node.when_durable(lsn, self._remove_old_files)
@@ -148,11 +148,11 @@ class Copy:
 
     @property
     def durable_index(self) -> int:
-        """Up to where state and log are on disk; 0: nothing is."""
+        """The index up to which state and log are on disk, or 0 if nothing is."""
         return self.journal.durable_index if self.journal is not None and self._base_is_durable else 0
 
     def behind_bytes(self) -> int:
-        """About how many bytes are missing up to `commit_index`. Entries not on disk yet count too."""
+        """Estimates how many bytes are missing up to `commit_index`, including unsynced entries."""
         unsynced = 0
         if self.journal is not None and self.journal.has_unsynced:
             first = max(self.journal.durable_index, self.journal.base_index) + 1
@@ -164,7 +164,7 @@ class Copy:
     # ---- for the driver ------------------------------------------------------------------------------
 
     def take(self, sender: int, body: CopyChunk | CopyEntries | CopyRefused) -> None:
-        """Takes a reply."""
+        """Handles the reply to the outstanding request."""
         if self.ended or self.failed or sender != self._asked:
             return  # a late reply of a node that was given up
         self._asked = None
@@ -189,7 +189,7 @@ class Copy:
             self.journal.synced(durable_lsn)
 
     def want_snapshot(self) -> None:
-        """Requests a snapshot: this copy's entries keep the oldest WAL segment."""
+        """Starts a snapshot if possible, because this copy's entries pin the oldest WAL segment."""
         busy = self.journal is None or self._taking is not None or self._receiving is not None
         over = self.ended or self.failed or self._needs_snapshot
         if not busy and not over and self.index > self._snapshot_index and self._node.room.claim(self.group):
@@ -212,7 +212,7 @@ class Copy:
     # ---- requests ------------------------------------------------------------------------------------
 
     def _remove_old_files(self) -> None:
-        """The COPYING record is durable: files of an earlier copy may go, then the first request follows."""
+        """Removes an earlier copy's files once the COPYING record is durable, then starts requesting."""
         if not self.ended:
             self._node.files(lambda: self._node.store.remove_group(self.group), self._removed)
 
@@ -247,7 +247,7 @@ class Copy:
         self._node.wake_soon()
 
     def _position(self) -> LogPosition:
-        """The position that the next entries must follow."""
+        """Returns the position that the next entries must follow."""
         return NO_POSITION if self._needs_snapshot else LogPosition(self.index, self.term)
 
     def _time_out(self, request: int) -> None:
@@ -283,7 +283,7 @@ class Copy:
         receiving = self._receiving
         if chunk.number == 0 and chunk.index > self.index:
             self._abort_receiving()
-            self._cancel_taking()  # it is of the state that is replaced
+            self._cancel_taking()  # that snapshot holds the state that is being replaced
             writer = self._node.store.begin(self.group, chunk.index, chunk.snapshot_term)
             receiving = self._receiving = _Receiving(chunk, writer, self.machine.builder(), self._node.files)
         if receiving is None or not receiving.expects(chunk):
@@ -304,7 +304,7 @@ class Copy:
             self._ask_at_rate()
 
     def _install(self, receiving: _Receiving) -> None:
-        """The snapshot is complete: its state replaces the machine's, then its file is made durable."""
+        """Installs a complete snapshot in the state machine, and then makes its file durable."""
         receiving.builder.finish()
         self.machine.install(receiving.builder)
         self._needs_snapshot = True  # until the log starts at the same position
@@ -336,7 +336,7 @@ class Copy:
         self._ask_at_rate()
 
     def _start_log_after(self, index: int, lsn: int, crc: int) -> None:
-        """The log starts behind a durable snapshot. Older ones go once the BASE record `lsn` is durable."""
+        """Records the log's new base, and removes older snapshots once BASE record `lsn` is durable."""
         self.snapshot_crc = crc
         self._since_snapshot = 0
         self._snapshot_index = index
@@ -373,7 +373,7 @@ class Copy:
             self._ask_at_rate()
 
     def _apply(self, term: int, command: bytes) -> bool:
-        """Appends and applies the next entry. Returns whether to continue with the one behind it."""
+        """Appends and applies the next entry. Returns whether to continue with the following one."""
         assert self.journal is not None
         index = self.index + 1
         self.journal.add(command, index, term)

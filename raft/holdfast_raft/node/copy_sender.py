@@ -1,13 +1,13 @@
 """Sends a group's state and committed entries to nodes that copy it: the other side of copy_receiver.py.
 
 Any replica answers, whatever its role. While the log contains the requested position, the answer is the
-entries behind it. Otherwise it is the latest snapshot, one chunk for each request.
+entries after it. Otherwise it is the latest snapshot, one chunk for each request.
 
 Invariants:
 - Only committed entries are sent, and only this group's own. Entries below the base of a replica that was
   created from a copy hold another group's state.
 - Each request has one reply, at the latest about HOLD_SECONDS after it. If there is nothing new, it is empty.
-- While a node copies, the entries behind its position stay in memory, up to `LogLimits.copied_bytes`.
+- While a node copies, the entries after its position stay in memory, up to `LogLimits.copied_bytes`.
   Otherwise a state that takes long to send would always be followed by the next snapshot.
 - What is kept for a copy is freed when it is silent for too long or disconnects.
 
@@ -34,16 +34,16 @@ HOLD_SECONDS = 0.05
 ENTRIES_BYTES_MAX = 1024 * 1024
 ENTRIES_MAX = 4096
 COPIES_MAX = 16
-"""Copies that this node serves at a time; each may hold a file open."""
+"""The most copies that this node serves at a time. Each may hold a file open."""
 SILENT_AFTER = 10.0
 """Seconds without a request after which a copy is forgotten."""
 COUNTED_MAX = 1024
-"""The bytes that a copy is behind are added up for this many entries and estimated for more."""
+"""The most entries for which a copy's lag in bytes is summed exactly instead of estimated."""
 
 
 @dataclass(slots=True)
 class _Served:
-    """One copy on another node. needs_after: it needs the entries of this log behind that index."""
+    """A copy on another node, which needs this log's entries after the index `needs_after`."""
 
     group: int
     heard_at: float
@@ -59,7 +59,7 @@ class _Served:
 
 
 class CopySender:
-    """See the module docstring. The driver calls `turn` after its groups' turns."""
+    """Serves other nodes' copy requests. The driver calls `turn` after its groups' turns."""
 
     def __init__(self, groups: Mapping[int, Group], node: GroupContext) -> None:
         self._groups = groups
@@ -70,7 +70,7 @@ class CopySender:
         return f"<CopySender to {len(self._served)} copies>"
 
     def take(self, peer: int, number: int, pull: CopyPull) -> None:
-        """A node requests what follows its position in group `number`."""
+        """Handles a node's request for what follows its position in group `number`."""
         now = self._node.clock.monotonic()
         copy = self._served.get((peer, pull.copy))
         if copy is not None and copy.group != number:
@@ -121,7 +121,10 @@ class CopySender:
     # ---- replies -------------------------------------------------------------------------------------
 
     def _reply(self, peer: int, copy: _Served, pull: CopyPull, *, is_new: bool) -> bool:
-        """Replies if there is something to send. is_new: the first try, which may request a snapshot."""
+        """Replies if there is something to send, and returns whether it did.
+
+        `is_new` marks the first attempt, which may request a snapshot.
+        """
         group = self._groups.get(copy.group)
         if group is None or group.stopped:
             self._refuse(peer, copy.group, pull, "the group is not here")
@@ -182,7 +185,7 @@ class CopySender:
         )
 
     def _open(self, copy: _Served, group: Group, pull: CopyPull) -> SnapshotInfo | None:
-        """The snapshot to send from. None: there is none yet that the log continues."""
+        """Opens the snapshot to send. Returns None if there is none yet that the log continues."""
         if copy.reader is not None:
             info = copy.reader.info
             if info.index >= group.journal.base_index and _is_requested(info, pull):
@@ -223,12 +226,12 @@ class CopySender:
 
 
 def _is_requested(info: SnapshotInfo, pull: CopyPull) -> bool:
-    """Whether the request continues this very snapshot."""
+    """Returns whether the request continues exactly this snapshot."""
     return (info.index, info.term, info.crc) == (pull.index, pull.term, pull.crc)
 
 
 def _bytes_between(journal: Journal, index: int, commit_index: int) -> int:
-    """Bytes of the committed entries behind `index`; estimated if they are many."""
+    """Returns the size of the committed entries after `index`, estimated if there are many."""
     count = commit_index - max(index, journal.base_index)
     if count <= 0:
         return 0

@@ -1,16 +1,16 @@
-"""Divides a node's disk between its WAL and its snapshots, so that a full disk has a way out.
+"""Divides a node's disk between its WAL and its snapshots, so that a full disk can recover.
 
-Only snapshots free space, and each needs room beside the one that it replaces. The *need* is the room with
-which all groups can take one, one after the other.
+Only snapshots free space, and each needs space next to the one that it replaces. The *need* is the space that
+lets all groups take a snapshot, one after the other.
 
 Invariants:
-- The WAL gets no segment that would take from the need. It is *short* then: its rest is for entries that add
-  nothing, and the owner must propose no others (`refusal`).
-- A snapshot starts only if it fits beside those that are being written. The others wait for their turn.
+- The WAL gets no segment that would cut into the need. The WAL is then *short*: its remaining space is for
+  entries that add nothing, and the owner must propose no others (`refusal`).
+- A snapshot starts only if it fits next to the snapshots being written. Otherwise it waits for its turn.
 - On a disk with little free space, the need is held as files (snapshots/reserve.py) until a snapshot starts.
 
 The space is measured on the file thread. Everything else is computed from sizes that the node knows.
-log_retention.py asks for the snapshots. The owner keeps the states small enough for `limit_bytes`.
+log_retention.py requests the snapshots. The owner keeps the states small enough for `limit_bytes`.
 """
 
 from __future__ import annotations
@@ -34,9 +34,12 @@ from holdfast_raft.wal.wal import Wal
 logger = logging.getLogger(__name__)
 
 ROOMY_BYTES = 8 << 30
-"""With so much free space besides the need, no reserve is held: there is time to take it."""
+"""The free space beyond the need above which no reserve is held, as there is time to claim it."""
 SEGMENTS_LEAST = 4
-"""Two for the WAL. The states may grow by one before the next check, and are stored twice."""
+"""The minimum disk space besides snapshots, in WAL segments.
+
+Two are for the WAL. The states may grow by one segment before the next check, and are stored twice.
+"""
 RELIEF_WITHIN = 10.0
 """A WAL that is short for this many seconds while no snapshot is written counts as a full disk."""
 FREED_WITHIN = 2.0
@@ -47,7 +50,7 @@ BUSY_MS = 50
 
 
 class _Sizes(NamedTuple):
-    """Bytes of a group's latest snapshot, and of one that is taken now."""
+    """The size of a group's latest snapshot, and of a snapshot taken now."""
 
     last: int = 0
     next: int = 0
@@ -60,13 +63,15 @@ class _Failure(NamedTuple):
 
 
 class DiskRoom:
-    """See the module docstring.
+    """Decides when the WAL may grow and when a snapshot may start.
 
     Attributes:
-        limit_bytes: the space that this node has: its files, and what is free.
-        is_tight: the WAL is about to be short.
-        image_bytes: the most that a snapshot of a group would take now. None: the owner does not know.
-        is_ending: whether a group is about to be removed, so that its space is lacking only for a while.
+        limit_bytes: The space available to this node: its own files plus the free space.
+        is_tight: Whether the WAL is about to be short.
+        image_bytes: Returns the most that a group's snapshot would take now, or None if the owner does not
+            know.
+        is_ending: Returns whether a group is about to be removed, so that its space is missing only for a
+            while.
     """
 
     def __init__(
@@ -77,7 +82,7 @@ class DiskRoom:
         copies: Mapping[int, Copy],
         retain_soon: Callable[[], None],
     ) -> None:
-        """Measures the disk, which blocks. retain_soon: requests a round of log_retention.py."""
+        """Measures the disk, which blocks. `retain_soon` requests a round of log retention."""
         self.is_tight = False
         self.image_bytes: Callable[[int], int | None] = lambda _group: None
         self.is_ending: Callable[[int], bool] = lambda _group: False
@@ -89,19 +94,19 @@ class DiskRoom:
         self._copies = copies
         self._retain_soon = retain_soon
         self._reserve = Reserve(self._disk, min(LARGE_BYTES, self._segment_bytes // 8))
-        self._pieces = 0  # of the reserve, as last ordered
+        self._pieces = 0  # the last requested size of the reserve
         self._sizes: dict[int, _Sizes] = {}
         self._sized_at = 0, 0
         self._need = 0
-        self._least = 0  # the space in which the states can continue for good
+        self._least = 0  # the space with which the states can continue indefinitely
         self._claims: dict[int, int] = {}  # bytes of the snapshots that are being written, by group
         self._waiting: set[int] = set()
         self._failures: dict[int, _Failure] = {}
         self._lacking = 0  # bytes without which no snapshot can end the shortage
         self._relieved_at = node.clock.monotonic()
-        self._used_up_at: float | None = None  # when an entry first found no room in this segment
+        self._used_up_at: float | None = None  # when an entry first did not fit in this segment
         self._is_measuring = self._owes_turns = False
-        self._problem = ""  # of the last job
+        self._problem = ""  # the error message of the last job
         self._is_roomy = False
         self.limit_bytes = 0
         self._measure(None)
@@ -121,13 +126,16 @@ class DiskRoom:
 
     @property
     def shortage(self) -> str:
-        """What a full disk lacks, where, and how to fix it. '': it is not full."""
+        """A message that says what a full disk lacks and how to fix it, or '' if it is not full."""
         if self._wal.disk_full or not self._lacking:
             return self._wal.shortage
         return explain_full(describe_path(self._disk, ""), self._lacking)
 
     def refusal(self) -> RaftError | None:
-        """Why no entry may be proposed that adds to a state. None: it may. After Busy, a turn follows."""
+        """Returns the error for entries that add to a state, or None if they may be proposed.
+
+        After Busy, the leaders get a turn once the situation changes.
+        """
         if not self._wal.is_short:
             return None
         if self.is_full:
@@ -136,7 +144,10 @@ class DiskRoom:
         return self._busy()
 
     def refusal_of_all(self) -> RaftError | None:
-        """The rest of a short WAL is used up too. Snapshots may free it, so the first refusals are Busy."""
+        """Returns the error for any entry, once even the rest of a short WAL is used up.
+
+        Snapshots may still free space, so the first errors are Busy.
+        """
         now = self._node.clock.monotonic()
         if self._used_up_at is None:
             self._used_up_at = now
@@ -149,7 +160,7 @@ class DiskRoom:
         )
 
     def shrunk(self) -> list[int]:
-        """The groups whose next snapshot would free enough space to be worth it."""
+        """Returns the groups whose next snapshot would free enough space to be worthwhile."""
         share, least = (7 / 8, 1) if self.is_tight else (1 / 2, 4)
         least *= self._reserve.piece_bytes
         return [n for n, (last, now) in self._sizes.items() if now <= min(last * share, last - least)]
@@ -157,7 +168,10 @@ class DiskRoom:
     # ---- snapshots -----------------------------------------------------------------------------------
 
     def claim(self, group: int) -> bool:
-        """Whether the group may start a snapshot. If so, `release` must follow; if not, it is asked later."""
+        """Reserves space for a group's snapshot, and returns whether the snapshot may start.
+
+        After True the caller must call `release`. After False the group is asked again later.
+        """
         if group in self._waiting:
             return False
         self._sizes[group] = self._sizes_of(group)
@@ -175,7 +189,7 @@ class DiskRoom:
         return True
 
     def release(self, group: int, error: BaseException | None = None) -> None:
-        """The snapshot has replaced the older ones, was abandoned, or has failed with this error."""
+        """Ends the claim of a snapshot that has replaced the older ones, was abandoned, or has failed."""
         if self._claims.pop(group, None) is None:
             return
         if error is None:
@@ -188,7 +202,7 @@ class DiskRoom:
             self._retain_soon()
 
     def _note_failure(self, group: int, error: BaseException) -> None:
-        """The same problem is logged once."""
+        """Schedules the retry of a failed snapshot, and logs the error unless it is a repeat."""
         problem = error.strerror or str(error) if isinstance(error, OSError) else str(error)
         before = self._failures.get(group)
         if before is None or before.problem != problem:
@@ -198,7 +212,7 @@ class DiskRoom:
         self._failures[group] = _Failure(problem, pause, self._node.clock.monotonic() + pause)
 
     def take_waiting(self) -> list[int]:
-        """The groups whose claim was refused since the last call."""
+        """Returns the groups whose claim was refused since the last call."""
         waiting, self._waiting = self._waiting, set()
         return sorted(waiting)
 
@@ -253,7 +267,7 @@ class DiskRoom:
         return _Sizes(last, last + self._wal.log_bytes(group) if known is None else known)
 
     def _unapplied_bytes(self) -> int:
-        """What the entries that are under way may add to the states."""
+        """Returns how many bytes the unapplied entries may add to the states."""
         tails = (group.entries_after(group.applied_index) for group in self._groups.values())
         return sum(len(data) for tail in tails for _, _, data in tail)
 
@@ -261,11 +275,14 @@ class DiskRoom:
         return self._wal.size_bytes + self._wal.spare_bytes + self.snapshots_bytes
 
     def _unused_bytes(self) -> int:
-        """The free space and the reserve, with the snapshots that are being written."""
+        """Returns the total of the free space, the reserve, and the snapshots being written."""
         return self.limit_bytes - self._stored_bytes()
 
     def _hold(self, size_bytes: int) -> None:
-        """The job runs before those of a snapshot that starts now. Of a leader's, the size is unknown."""
+        """Resizes the reserve, in a job that runs before the jobs of a snapshot that starts now.
+
+        Nothing is reserved while a leader's snapshot is being received, because its size is unknown.
+        """
         holds_none = self._is_roomy or self._wal.is_waiting
         if holds_none or any(group.is_receiving() for group in self._groups.values()):
             size_bytes = 0
@@ -294,7 +311,10 @@ class DiskRoom:
         self._node.files(job, ended)
 
     def _measure(self, stored_bytes: int | None) -> None:
-        """Runs on the file thread. stored_bytes: about what the files take; enough on a roomy disk."""
+        """Measures `limit_bytes`, on the file thread.
+
+        `stored_bytes` estimates the size of the node's files, which is good enough if there is ample space.
+        """
         free = self._disk.free_bytes()
         self._is_roomy = free >= ROOMY_BYTES + 2 * self._need
         if self._is_roomy and stored_bytes is not None:

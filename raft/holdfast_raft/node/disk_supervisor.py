@@ -31,14 +31,14 @@ STALLED_AFTER = 8.0
 TRUSTED_AFTER = 10.0
 """A disk counts as lagging or slow for this many seconds after its last such job."""
 BUFFERED_BYTES_MAX = 32 << 20
-"""Of records that wait behind a sync which has been running for BUSY_AFTER."""
+"""The most bytes of records that may wait behind a sync that has run for BUSY_AFTER."""
 BUSY_AFTER = 0.25
 
 _NEVER = float("-inf")
 
 
 class _Thread:
-    """The jobs of one thread. waited: seconds for which the current one has been running."""
+    """Tracks the jobs of one thread. `waited` is how many seconds the current job has been running."""
 
     def __init__(self, run: RunJob) -> None:
         self.waited = 0.0
@@ -76,14 +76,15 @@ class _Thread:
 
 
 class DiskSupervisor:
-    """See the module docstring. The driver calls `tick`. Implements context.DiskState.
+    """Times the node's disk jobs. It implements `context.DiskState`, and the driver calls `tick`.
 
     Attributes:
-        on_wal_thread, on_file_thread: as those of the `Runner`.
-        probe: as `on_file_thread`, even while the disk is suspended.
-        fault: why the disk is of no use now, as a sentence. '': it works, however slowly.
-        refusal: why the node takes no entries now. '': it does.
-        is_lagging, is_slow: see above. Both are true during a fault.
+        on_wal_thread, on_file_thread: Supervised versions of the `Runner` methods.
+        probe: Runs a job on the file thread even while the disk is suspended.
+        fault: A sentence that says why the disk is unusable, or '' if it works, however slowly.
+        refusal: Why the node accepts no entries now, or '' if it does.
+        is_lagging, is_slow: Whether a recent job exceeded LAGGING_AFTER or SLOW_AFTER. Both are true during a
+            fault.
     """
 
     def __init__(self, wal: Wal, runner: Runner) -> None:
@@ -110,7 +111,7 @@ class DiskSupervisor:
         self._files.release()
 
     def tick(self, now: float, seconds: float) -> None:
-        """seconds: for how long the process has run since the last tick."""
+        """Updates the disk's health, given how long the process has run since the last tick."""
         self._syncs.passed(seconds)
         self._files.passed(seconds)
         waited = max(self._syncs.waited, self._files.waited)

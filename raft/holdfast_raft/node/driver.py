@@ -75,11 +75,11 @@ PAUSED_AFTER = 0.5  # if a tick comes more seconds too late, the process has not
 RETENTION_EVERY = 1.0
 RETENTION_PAUSE = 0.01  # seconds between two slices while entries are copied to newer segments
 AGES_AFTER = 0.02  # seconds after the retention, so that one turn does not have the work of both
-DATA_BYTES_MAX = 4 * 1024 * 1024  # of one `Driver.send_data`
+DATA_BYTES_MAX = 4 * 1024 * 1024  # the limit for one `Driver.send_data`
 
 
 class Driver:
-    """See the module docstring."""
+    """Runs all replicas of one node, over a shared WAL, transport and timer."""
 
     def __init__(
         self,
@@ -98,8 +98,9 @@ class Driver:
     ) -> None:
         """Starts without replicas.
 
-        fatal: called once when the disk failed. The process must end without sending another message.
-        committed: notes of earlier processes, and where this one writes its own. None: nothing is noted.
+        `fatal` is called once if the disk fails, and the process must then end without sending another
+        message. `committed` holds the commit indexes of earlier processes and receives this one's. Without
+        it, none are stored.
         """
         self.me, self.clock = me, clock
         self.store, self.rng = store, rng
@@ -172,7 +173,7 @@ class Driver:
     # ---- groups --------------------------------------------------------------------------------------
 
     def known_groups(self) -> list[int]:
-        """Groups that have a replica here, open or not."""
+        """Returns the groups that have a replica here, whether open or not."""
         return self._replicas.known()
 
     def create_group(
@@ -184,24 +185,24 @@ class Driver:
         base: tuple[int, int] = (1, 0),
         about: bytes = b"",
     ) -> Group:
-        """Creates this node's replica of a new group. Raises GroupIdUsedError.
+        """Creates this node's replica of a new group. Raises GroupIdUsedError if the id was used before.
 
         This writes the creation record. No message ever creates a replica.
 
-        base: the position whose state `machine` has; (1, 0): it is empty.
-        about: a description by the owner, kept in the record.
+        `base` is the position whose state `machine` has, or (1, 0) if it is empty. `about` is the owner's
+        description, which is kept in the record.
         """
         return self._replicas.create(group, members, machine, base, about)
 
     def open_group(self, group: int, machine: StateMachine, *, committed: int = 0) -> Group:
-        """Opens a replica after a restart: restores `machine` from its latest snapshot and takes its log.
+        """Opens a replica after a restart, from its latest snapshot and its log.
 
         If the replica was created from another group's state and has no snapshot yet, `machine` must have
-        that state: see `replay`. Raises SnapshotDamaged or CorruptImage if the needed snapshot cannot be
+        that state; see `replay`. Raises SnapshotDamaged or CorruptImage if the needed snapshot cannot be
         read.
 
-        committed: an index that is known to be committed in this log. Entries up to it are applied without an
-            election, in the next turns or by `Group.catch_up`.
+        `committed` is an index that is known to be committed in this log. Entries up to it are applied
+        without an election, in the next turns or by `Group.catch_up`.
         """
         return self._replicas.open(group, machine, committed)
 
@@ -214,11 +215,11 @@ class Driver:
         self._replicas.retire(group)
 
     def retired(self, group: int) -> bool:
-        """Whether a replica or copy with this id was retired here."""
+        """Returns whether a replica or copy with this id was retired here."""
         return self._replicas.is_retired(group)
 
     def creation_record(self, group: int) -> Created | None:
-        """The creation record of this node's replica, retired ones too; None: there never was one."""
+        """Returns the creation record of this node's replica, even if retired, or None if it had none."""
         facts = self._wal.group_state(group)
         return None if facts is None else facts.created
 
@@ -243,13 +244,14 @@ class Driver:
         state_position: Callable[[int, int], tuple[int, int]] | None = None,
         applied: Callable[[int, int], None] | None = None,
     ) -> Copy:
-        """Starts to copy `source` from those nodes, to create `group` from it; see copy_receiver.py.
+        """Starts to copy `source` from `from_nodes`, to create `group` from it; see copy_receiver.py.
 
-        state_position: called with the position of a snapshot that is now in `machine`; returns the position
-            of the last entry that changed the state. A sealed source does not change any more, and the copy
-            must be promoted at the seal's position.
-        applied: called with (index, term) when a snapshot is durable and after each entry. It may call
-            `promote_copy`, and so may `machine.apply`.
+        `state_position` is called with the position of a snapshot that is now in `machine`, and returns the
+        position of the last entry that changed the state. A sealed source does not change any more, and the
+        copy must be promoted at the seal's position.
+
+        `applied` is called with (index, term) when a snapshot is durable and after each entry. It may call
+        `promote_copy`, and so may `machine.apply`.
         """
         return self._copies.start(group, source, machine, from_nodes, bytes_per_s, state_position, applied)
 
@@ -258,7 +260,7 @@ class Driver:
         self._copies.drop(group)
 
     def unfinished_copies(self) -> dict[int, int]:
-        """Unfinished copies of earlier processes, with their sources: start them again, or drop them."""
+        """Returns earlier processes' unfinished copies and their sources. Restart or drop each of them."""
         return self._copies.unfinished()
 
     def promote_copy(
@@ -271,15 +273,15 @@ class Driver:
     ) -> Group:
         """Turns a copy into a replica at its current position.
 
-        machine: has the state at that position. None: the copy's machine.
-        about: see `create_group`.
+        `machine` must have the state at that position, and defaults to the copy's machine. `about` is the
+        owner's description, which is kept in the creation record.
         """
         return self._copies.promote(group, members, machine, about)
 
     # ---- data between the owners of nodes ------------------------------------------------------------
 
     def send_data(self, node: int, data: bytes, *, bulk: bool = False) -> bool:
-        """Sends bytes to `on_data` of another node. They may be lost. False: not connected."""
+        """Sends bytes, which may be lost, to another node's `on_data`. Returns False if not connected."""
         assert len(data) <= DATA_BYTES_MAX, f"{len(data)} bytes in one message"
         sent = self.post(node, NodePayload(data), 0, bulk=bulk)
         if sent and not self._in_turn:
@@ -377,18 +379,18 @@ class Driver:
             self._runner.soon(self._run_turn)
 
     def naps(self, within: float) -> dict[int, Nap]:
-        """Sleeping groups whose state is proven to be less than that many seconds old."""
+        """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
         return self._heartbeats.naps(within)
 
     def wall_offsets_ms(self) -> dict[int, float]:
-        """The wall clocks of this node and its connected peers, each minus this node's `Clock.elapsed`."""
+        """Returns the wall clocks of this node and its connected peers, minus our `Clock.elapsed`."""
         walls = self._heartbeats.walls
         own_ms, is_connected = walls.own_offset_ms(), self._transport.is_connected
         offsets = {peer: ms for peer, ms in walls.peer_offsets_ms(own_ms).items() if is_connected(peer)}
         return {self.me: own_ms, **offsets}
 
     def believed_offsets_ms(self) -> dict[int, float]:
-        """As `wall_offsets_ms`, without the jumps that are on probation (clock_jumps.py)."""
+        """Returns the wall clock offsets without the jumps that are on probation (clock_jumps.py)."""
         offsets, is_connected = self._heartbeats.walls.believed_offsets_ms(), self._transport.is_connected
         own_ms = offsets.pop(OWN)
         return {self.me: own_ms} | {peer: ms for peer, ms in offsets.items() if is_connected(peer)}
@@ -426,7 +428,7 @@ class Driver:
 
     def _peer_gone(self, peer: int, closed_by_peer: bool) -> None:
         self._heartbeats.disconnected(peer)
-        if self._transport.is_connected(peer):  # again
+        if self._transport.is_connected(peer):  # it has already reconnected
             closed_by_peer = False
             self._heartbeats.connected(peer)
         self._copies.disconnected(peer)
@@ -442,7 +444,7 @@ class Driver:
             self._runner.soon(self._start_rounds)
 
     def _start_rounds(self) -> None:
-        """Reads need only this part of a turn. If a whole turn is due, it does the same."""
+        """Sends the read rounds that are due without running a whole turn, unless one is due anyway."""
         self._rounds_soon = False
         if self._turn_soon or self._closed:
             return
@@ -464,7 +466,7 @@ class Driver:
             self.turn()
 
     def turn(self) -> None:
-        """One pass; see the module docstring."""
+        """Runs one pass: handles messages and timers, runs the groups, sends, and starts a WAL sync."""
         now = self.clock.monotonic()
         if now > self._stalled_at:  # reported once: this turn ticks or puts the tick off
             self.on_stall(now - self._next_tick)
@@ -501,7 +503,7 @@ class Driver:
         self._send(now)
 
     def _send(self, now: float) -> None:
-        """Ends the turn."""
+        """Ends the turn by sending the queued messages and starting a WAL sync."""
         if now >= self.rounds.due_at:
             for peer, asked in self.rounds.requests(now).items():
                 self._transport.send(peer, asked)
@@ -558,7 +560,7 @@ class Driver:
             self._replicas.answer_retired(peer, message)
 
     def _run_groups(self) -> None:
-        """One loop for each kind of work. Entries leave last, so they carry the latest commit indexes."""
+        """Runs the marked groups. Entries are sent last, so that they carry the latest commit indexes."""
         marked, log_marked, self._marked, self._log_marked = self._marked, self._log_marked, {}, {}
         for group in marked.values():
             group.turn()
@@ -619,7 +621,7 @@ class Driver:
     # ---- the WAL -------------------------------------------------------------------------------------
 
     def _synced(self, durable: int, seconds: float) -> None:
-        """The WAL is durable up to the LSN `durable`: sends the messages that waited for it."""
+        """Handles a WAL sync up to the LSN `durable`, and sends the messages that waited for it."""
         self.on_sync(seconds)
         self._in_turn = True  # groups marked from here on belong to the turn below
         try:

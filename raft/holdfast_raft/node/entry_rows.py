@@ -16,22 +16,26 @@ from holdfast_raft.transport.messages import Appends, AppendsReply, RaftMessage,
 from holdfast_raft.wal.wal import Wal
 
 MESSAGE_BYTES: Final = 256 * 1024
-"""With more, a message does not wait for the end of the turn."""
+"""The size beyond which collected rows are sent without waiting for the end of the turn."""
 
 Take = Callable[[int, RaftMessage], None]
 
 
 class EntryRows:
-    """Implements context.Rows. waiting: by peer, the rows of this turn."""
+    """Batches the appends of all groups into one message per peer. Implements `context.Rows`.
+
+    Attributes:
+        waiting: The rows of this turn, by peer.
+    """
 
     def __init__(self, node: GroupContext, wal: Wal, groups: Mapping[int, Group], take: Take) -> None:
-        """groups: the node's replicas; changes to the mapping are seen. take: the general way."""
+        """Keeps a live view of `groups`. Rows that do not fit the fast path are passed to `take`."""
         self.waiting: dict[int, Appends] = {}
         self._node, self._wal, self._groups, self._take = node, wal, groups, take
         self._size_bytes = 0
 
     def add(self, peer: int, head: tuple[int, ...], commands: list[bytes], size_bytes: int) -> None:
-        """head: as in `Appends.heads`."""
+        """Adds a group's entries to the peer's next message. `head` is one row of `Appends.heads`."""
         if peer in self.waiting:
             heads, known = self.waiting[peer]
             heads += head
@@ -48,7 +52,7 @@ class EntryRows:
             self._node.post(peer, message, 0)
 
     def take(self, peer: int, message: Appends) -> None:
-        """As a follower."""
+        """Appends a leader's rows to the local logs, and confirms them once they are durable."""
         node, groups, commands = self._node, self._groups, message.commands
         now, end, confirmed = node.clock.monotonic(), 0, list[int]()
         has_room, heads = not (self._wal.is_short or node.disk.refusal), iter(message.heads)
@@ -67,7 +71,7 @@ class EntryRows:
             node.post(peer, AppendsReply(confirmed), self._wal.appended_lsn)
 
     def take_reply(self, peer: int, reply: AppendsReply) -> None:
-        """As a leader."""
+        """Passes a follower's confirmations to the groups that this node leads."""
         groups, rows, now = self._groups, iter(reply.rows), self._node.clock.monotonic()
         for number, term, index, is_patient in zip(*[rows] * 4, strict=True):
             if number not in groups or not groups[number].take_row_reply(peer, term, index, is_patient, now):

@@ -23,18 +23,30 @@ from holdfast_raft.node.peers import Peers
 logger = logging.getLogger(__name__)
 
 BETTER_FOR, BETTER_FOR_BEATS = 0.7, 4
-"""Seconds and further heartbeats. Two nodes notice within less time of each other that a third has ended."""
+"""How long a peer must reach more nodes before it gets offers, in seconds plus heartbeats.
+
+Two nodes notice the loss of a third within less than this time of each other.
+"""
 OFFER_ROUND_TRIPS = 4
-"""An offer lasts so much longer. If it ended while its election runs, the next one would split the votes."""
+"""The number of round trips that are added to an offer's timeout.
+
+If an offer ended while its election was running, the next one would split the votes.
+"""
 OFFER_WITHIN, OFFER_PAUSE, OFFER_GROWTH_MAX = 0.2, 1.5, 8
-"""Seconds for one member to take over, and between two rounds of offers. Writes wait during an offer, so the
-first is short. The n-th round in a row has n times as much of both.
+"""The seconds for one member to take over, the pause between rounds, and their largest multiple.
+
+Writes wait during an offer, so the first is short. The n-th consecutive round has n times the timeout and
+pause.
 """
 RENEW_EVERY = 1.0
 
 
 class Handover:
-    """The offers of one node. has_broken_link: another node has reached more nodes for a while."""
+    """Offers one node's leaderships to other members.
+
+    Attributes:
+        has_broken_link: Whether another node has reached more nodes than this one for a while.
+    """
 
     def __init__(self, node: GroupContext, groups: Mapping[int, Group], peers: Peers) -> None:
         self.has_broken_link = False
@@ -77,7 +89,7 @@ class Handover:
                 self._offer(group, members, now, rounds * OFFER_WITHIN)
 
     def _candidates(self, group: Group, takers: set[int]) -> list[int]:
-        """The best first. Equal ones take turns, so that the groups are spread over them."""
+        """Returns the members that may take over, best first. Ties rotate, to spread the groups."""
         peers = self._peers
         members = [member for member in group.others() if member in takers and peers.may_lead(member)]
         voters = len(peers.reached.intersection(group.others()))
@@ -99,7 +111,7 @@ class Handover:
         group.transfer(members[0], deadline, ended)
 
     def _renew_terms(self) -> None:
-        """A failed transfer has ended the leases of its term. Waits until the votes would be quick."""
+        """Renews terms whose lease a failed transfer has ended, once a majority could vote quickly."""
         for number in sorted(self._node.leases.wanted):
             group = self._groups.get(number)
             if group is not None and group.has_given_up_lease():

@@ -23,13 +23,13 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartbeats, PeerMessage
 
 SLEEP_EVERY = 4
-"""Groups fall asleep only in one of this many ticks, so that a busy group seldom sleeps between entries."""
+"""The ticks between chances to fall asleep, so that a busy group seldom sleeps between entries."""
 
 _new = tuple.__new__  # the constructor of a named tuple takes three times as long
 _Nodes = tuple[int, ...]
 _Columns = tuple[list[int], list[int], list[int], list[int]]
 Post = Callable[[int, PeerMessage, int], bool]
-"""(node, message, LSN it depends on)."""
+"""A function that sends a message, given the node, the message, and the LSN that it depends on."""
 
 
 class HeartbeatExchange:
@@ -39,7 +39,7 @@ class HeartbeatExchange:
         self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool],
         leases: Leases, peers: Peers,
     ) -> None:  # fmt: skip
-        """groups: the node's replicas; changes to the mapping are seen."""
+        """Keeps a live view of `groups`, the node's replicas."""
         self._groups = groups
         self._clock, self._leases = clock, leases
         self._post = post
@@ -59,13 +59,13 @@ class HeartbeatExchange:
                 sleepers.wake_all()
 
     def awake(self) -> list[Group]:
-        """The groups that do not sleep."""
+        """Returns the groups that are not asleep."""
         if sum([len(sleepers.naps) for sleepers in self._sleepers()]) == len(self._groups):
             return []
         return [group for group in self._groups.values() if group.asleep is None]
 
     def naps(self, within: float) -> dict[int, Nap]:
-        """Sleeping groups whose state is proven to be less than that many seconds old."""
+        """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
         now, naps = self._clock.monotonic(), {}
         for sleepers in self._sleepers():
             if sleepers.oldest_age(now) < within:
@@ -108,7 +108,10 @@ class HeartbeatExchange:
             )
 
     def _put_leaders_to_sleep(self, led: list[Group], now: float) -> None:
-        """Keeps a record for each set of followers with an idle group. A new one has to wait for replies."""
+        """Puts idle leaders to sleep, in one record per set of followers.
+
+        A new record must receive replies before a group can join it.
+        """
         known = self._leaders
         self._leaders = {key: sleepers for key, sleepers in known.items() if sleepers.groups}
         for group in led:
@@ -120,7 +123,7 @@ class HeartbeatExchange:
                 self._leaders[key].admit(group, group.leadership, now)
 
     def take(self, peer: int, message: Heartbeats) -> None:
-        """Takes a peer's heartbeats and replies."""
+        """Handles a peer's heartbeats and sends the reply."""
         # Only replies of this process count: after a restart of the clock an old echo would look new.
         now = self._clock.monotonic()
         mine = self._since_ns <= message.echo_ns <= int(now * 1e9)
@@ -156,7 +159,7 @@ class HeartbeatExchange:
         self._post(peer, HeartbeatReplies(*times, tuple(accepted), tuple(others), promise_ms, *fitness), lsn)
 
     def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
-        """Takes the reply to this node's heartbeats."""
+        """Handles a peer's reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
         self.walls.take(peer, message.wall_ms, sent_at)
@@ -182,7 +185,7 @@ class HeartbeatExchange:
         self._peers.answered(peer)
 
     def disconnected(self, peer: int) -> None:
-        """Forgets its clocks: the next process may have others."""
+        """Forgets the peer's clocks, because its next process may have different ones."""
         self._last_reply_ns.pop(peer, None)
         self.walls.disconnected(peer)
         self._peers.disconnected(peer)

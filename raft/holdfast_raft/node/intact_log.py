@@ -27,10 +27,13 @@ from holdfast_raft.wal.replay import GroupReplay, Replay
 def check_log(
     replay: Replay, notes: Mapping[int, CommittedEntry], snapshots: Mapping[int, list[int]]
 ) -> None:
-    """Raises LogShortened. notes: see `CommittedIndexes.read`. snapshots: see `stored_indexes`.
+    """Raises LogShortened if the stored commit indexes or snapshots show that the WAL once held more.
 
-    The note of an unknown group proves nothing yet: a crash can leave it without the creation record of the
-    group, and of its sources too. No replica of it can vote before `Replicas.stop_if_shortened` has judged.
+    `notes` comes from `CommittedIndexes.read`, and `snapshots` from `stored_indexes`.
+
+    The commit index of an unknown group proves nothing yet, because a crash can leave it without the creation
+    record of the group and of its sources. No replica of that group can vote before
+    `Replicas.stop_if_shortened` has checked it.
     """
     replicas = {group: log for group, log in replay.groups.items() if log.state.is_replica}
     for group, log in replicas.items():
@@ -45,8 +48,8 @@ def check_log(
 
 
 def verify_log(disk: Disk) -> WalCheck:
-    """Whether a node would start with its WAL; if not, also the ways out. Blocks."""
-    # The node may be running. Then it notes newer entries and replaces snapshots while the WAL is read.
+    """Checks whether a node would start with its WAL, and adds recovery advice if not. This blocks."""
+    # The node may be running, and so may record newer entries and replace snapshots while the WAL is read.
     notes = CommittedIndexes.read(disk, first_wal_id(disk))
     earlier = stored_indexes(disk)
 
@@ -63,10 +66,10 @@ def verify_log(disk: Disk) -> WalCheck:
 
 
 def holds(log: GroupReplay, snapshots: list[int], note: CommittedEntry) -> bool:
-    """Whether a replica has the noted entry. snapshots: their indexes.
+    """Returns whether a replica with snapshots at these indexes has the recorded entry.
 
-    An entry is noted only when it is durable here. But that may be in a leader's snapshot, or as the position
-    at which the replica was created, before the WAL has the record of either.
+    An entry is recorded only when it is durable here. But that may be in a leader's snapshot, or as the
+    position at which the replica was created, before the WAL has the record of either.
     """
     assert log.state.created is not None, "it is a replica"
     if note.index <= max(log.state.created.base_index, log.state.base_index, *snapshots):
@@ -76,7 +79,10 @@ def holds(log: GroupReplay, snapshots: list[int], note: CommittedEntry) -> bool:
 
 
 def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None:
-    """The snapshot at a log's base is removed only when the record of a later base is durable."""
+    """Raises LogShortened if the snapshot at the log's base is missing.
+
+    That snapshot is removed only when the record of a later base is durable.
+    """
     base = log.state.base_index
     if not log.state.starts_at_snapshot or base in snapshots:
         return
@@ -89,7 +95,7 @@ def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None
 
 
 def ways_out(directory: object) -> str:
-    """What an operator can do about a node whose WAL or snapshots are damaged."""
+    """Returns advice for the operator of a node whose WAL or snapshots are damaged."""
     return (
         "This node promised to keep that data, so it does not start without it. If you have the files"
         " exactly as they were when it stopped, restore them; an older copy does not help. Otherwise start"

@@ -1,9 +1,9 @@
-"""Once a second: keeps the WAL short, and handles a full disk.
+"""Keeps the WAL short and handles a full disk, in one round every second.
 
-- If the WAL is long, the groups and copies whose entries keep its oldest segment are asked for snapshots.
-  Small rests of entries are copied to a newer segment. Freed segments are unlinked on the WAL's thread.
-- They are also asked before the disk has no more room for the WAL (disk_room.py), and so are the groups whose
-  state has become much smaller than their snapshot.
+- If the WAL is long, the groups and copies whose entries pin its oldest segment are asked for snapshots.
+  Small remainders of entries are copied to a newer segment. Freed segments are unlinked on the WAL's thread.
+- They are also asked before the disk runs out of space for the WAL (disk_room.py), and so are the groups
+  whose state has become much smaller than their snapshot.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 class LogRetention:
-    """See the module docstring. The driver calls `run`."""
+    """Frees old WAL segments and requests the snapshots that this needs. The driver calls `run`."""
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class LogRetention:
         self._copies = copies
         self._wal_thread = wal_thread
         self._was_full = False
-        self._problem = ""  # of the last job on the WAL's thread
+        self._problem = ""  # the error message of the last job on the WAL's thread
 
     def run(self) -> bool:
         """Does one round. Returns whether the next should follow soon, because there is more to copy."""
@@ -69,14 +69,14 @@ class LogRetention:
             logger.info("the disk has room again: writes are accepted")
 
     def _ended(self, error: BaseException | None) -> None:
-        """A job on the WAL's thread ended. Each round tries again, but the same problem is logged once."""
+        """Logs the error of a job on the WAL's thread. Each round retries, so repeats are not logged."""
         problem = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
         if problem and problem != self._problem:
             logger.error("old WAL segments could not be freed: %s", problem)
         self._problem = problem
 
     def _entry_at(self, group: int, index: int) -> tuple[bytes, int]:
-        """(command, term) of an entry that the WAL copies to a newer segment."""
+        """Returns the command and term of an entry that the WAL copies to a newer segment."""
         log = self._groups.get(group) or self._copies.get(group)
         if log is None or log.journal is None:  # not opened yet
             entries = self._wal.recovered[group].entries

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class NapCache(Generic[T]):
-    """See the module docstring. derive: is given a group, and returns its value of now."""
+    """Caches a value for each sleeping group. `derive` computes a group's current value."""
 
     def __init__(self, derive: Callable[[int], T]) -> None:
         self._derive = derive
@@ -19,7 +19,7 @@ class NapCache(Generic[T]):
         self._values: dict[int, T] = {}
 
     def values(self, groups: Iterable[int], naps: Mapping[int, Nap]) -> list[T]:
-        """The value of each group. It is derived again unless the group had the same nap at the last call."""
+        """Returns each group's value, deriving it again unless the group has slept since the last call."""
         before, known, derive = self._naps, self._values, self._derive
         self._values = {
             group: known[group]
@@ -31,5 +31,5 @@ class NapCache(Generic[T]):
         return list(self._values.values())
 
     def forget(self, group: int) -> None:
-        """The group's value may change although it sleeps."""
+        """Drops a group's cached value, which may have changed although the group is asleep."""
         self._values.pop(group, None)

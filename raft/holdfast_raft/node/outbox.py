@@ -20,8 +20,6 @@ HELD_MAX = 1024
 
 
 class Outbox:
-    """See the module docstring."""
-
     def __init__(self, wal: Wal, transport: Transport, disk: DiskState) -> None:
         self._disk = disk
         self._wal = wal
@@ -30,7 +28,7 @@ class Outbox:
         self._waits: deque[tuple[int, Callable[[], None]]] = deque()
 
     def post(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool:
-        """Sends once `lsn` is durable. False: not connected, or too many wait."""
+        """Sends a message once `lsn` is durable. Returns False if not connected, or if too many wait."""
         if not lsn or lsn <= self._wal.durable_lsn:
             return self._transport.send(peer, message, bulk=bulk)
         if not self._transport.is_connected(peer) or (self._disk.fault and len(self._held) >= HELD_MAX):

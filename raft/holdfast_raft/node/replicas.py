@@ -47,7 +47,12 @@ class GroupIdUsedError(ValueError):
 
 
 class Replicas:
-    """See the module docstring. groups: those that are open, by id. all: also the closed ones."""
+    """Creates, opens and retires the replicas of one node.
+
+    Attributes:
+        groups: The open replicas, by group id.
+        all: The open and the closed replicas, by group id.
+    """
 
     def __init__(self, node: GroupContext, wal: Wal, rounds: ReadRounds) -> None:
         self.groups: dict[int, Group] = {}
@@ -66,7 +71,7 @@ class Replicas:
     # ---- creating ------------------------------------------------------------------------------------
 
     def known(self) -> list[int]:
-        """Groups that have a replica here, open or not."""
+        """Returns the groups that have a replica here, whether open or not."""
         return sorted(group for group, facts in self._wal.groups() if facts.is_replica)
 
     def create(
@@ -199,9 +204,9 @@ class Replicas:
         builder.finish()
 
     def _align(self, found: RecoveredGroup, index: int, term: int) -> int:
-        """D4: the log continues the snapshot if it contains the snapshot's position, else it starts there.
+        """Rebases the log on a snapshot, keeping later entries only if it contains that position (D4).
 
-        Returns the LSN of the record that says so; 0: the log starts there already.
+        Returns the LSN of the BASE record, or 0 if the log already starts there.
         """
         base_index, _ = found.base
         assert index >= base_index, "intact_log.py refuses a log without its snapshot"
@@ -217,7 +222,7 @@ class Replicas:
     # ---- barrier rounds ------------------------------------------------------------------------------
 
     def answer_round(self, peer: int, asked: ReadRound) -> ReadRoundReply:
-        """The reply to a peer's read round. A group whose term is not durable yet replies later."""
+        """Returns the reply to a peer's read round. A group whose term is not yet durable replies later."""
         nonce, led, followed = asked
         reply = ReadRoundReply(nonce, [], [], [])
         rows, durable_lsn = iter(led), self._wal.durable_lsn
@@ -276,7 +281,10 @@ class Replicas:
         self._remove_files(group)
 
     def _drop_retired_notes(self) -> None:
-        """The notes of unknown groups stay, for `stop_if_shortened`."""
+        """Drops the stored commit indexes of retired groups.
+
+        The indexes of unknown groups stay, for `stop_if_shortened`.
+        """
         notes = self._node.committed
         living = {group for group in notes.entries() if not self.is_retired(group)}
         notes.keep_only(living | self._tombstone_lsns.keys())
@@ -302,7 +310,7 @@ class Replicas:
                     self._remove_files(group)
 
     def _remove_files(self, group: int) -> None:
-        # After all earlier jobs of this replica on the file thread.
+        # This runs after all of the replica's earlier jobs on the file thread.
         self._node.files(lambda: self._node.store.remove_group(group), _logged(group))
 
 

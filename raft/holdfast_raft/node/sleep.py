@@ -55,14 +55,15 @@ class _Sleepers:
 
 
 class SleepingLeaders(_Sleepers):
-    """The sleeping groups that are led here and have the same followers, of which the same are connected.
+    """The sleeping groups that are led here and have the same followers and connections.
 
-    replies: the followers' latest replies, as each of the groups would know them. Only connected ones count.
+    Attributes:
+        replies: The followers' latest replies, as each group would know them. Only connected followers count.
     """
 
     def __init__(self, followers: tuple[int, ...], connected: tuple[int, ...]) -> None:
         super().__init__()
-        self._columns: list[tuple[int, ...]] = []  # empty: not made since the last change
+        self._columns: list[tuple[int, ...]] = []  # a cache that every change empties
         self.replies = Leadership(0, followers, 0, _NEVER)
         self.connected = {peer: self.replies.followers[peer] for peer in connected}
         self._confirmed_at = _NEVER
@@ -77,23 +78,26 @@ class SleepingLeaders(_Sleepers):
             self._add(group)
 
     def columns(self, now: float) -> list[tuple[int, ...]]:
-        """Their part of a Heartbeats message: groups, terms, commit indexes and ages. At least one sleeps."""
+        """Returns the groups, terms, commit indexes and ages for a Heartbeats message.
+
+        At least one group must be asleep.
+        """
         self._columns = self._columns or list(zip(*self.naps.values(), strict=True))
         return [*self._columns, (quorum_age_ms(self.oldest_age(now)),) * len(self.naps)]
 
     def take_reply(self, peer: int, accepted: Collection[int], sent_at: float, now: float) -> None:
-        """A follower's reply to the heartbeats that this node sent at `sent_at`."""
+        """Handles a follower's reply to the heartbeats that this node sent at `sent_at`."""
         for number in [number for number in self.groups if number not in accepted]:
             self.groups[number].wake()
         self.replies.heard(peer, now, sent_at)
         self._confirmed_at = self.replies.confirmed_at(now)
 
     def heard_at(self) -> float:
-        """The latest reply of the connected follower that has been silent for longest."""
+        """Returns the time of the last reply from the connected follower that has been silent longest."""
         return min([shared.heard_at for shared in self.connected.values()], default=float("inf"))
 
     def oldest_age(self, now: float) -> float:
-        """The highest `age` of the groups."""
+        """Returns the highest `age` among the groups."""
         return now - self._confirmed_at if self.replies.followers else 0.0
 
     def age(self, _: int, now: float) -> float:
@@ -108,14 +112,14 @@ class SleepingLeaders(_Sleepers):
 
 
 class SleepingFollowers(_Sleepers):
-    """The sleeping groups that follow one peer. lsn: a reply that accepts for them depends on it."""
+    """The sleeping groups that follow one peer. A reply on their behalf waits until `lsn` is durable."""
 
     def __init__(self) -> None:
         super().__init__()
         self.lsn = 0
         self._heard_at = self._echoed_at = _NEVER
         self._latest = Heartbeats(0, 0, 0, ())
-        self._rows: dict[int, int] = {}  # of the groups in `_latest`
+        self._rows: dict[int, int] = {}  # each group's position in `_latest`
 
     def admit(self, group: Group) -> None:
         """Puts an idle group to sleep that has accepted the latest heartbeat, and has its commit index."""
@@ -124,7 +128,7 @@ class SleepingFollowers(_Sleepers):
         self.lsn = max(self.lsn, group.journal.hard_state_lsn)
 
     def take(self, message: Heartbeats, echoed_at: float | None, now: float) -> None:
-        """The peer's heartbeats. The groups that still sleep afterwards accept them."""
+        """Records the peer's heartbeats, and wakes the groups that cannot simply accept them."""
         if echoed_at is None:  # they prove no age, so each group keeps its earlier proof
             self.wake_all()
             return
@@ -136,11 +140,11 @@ class SleepingFollowers(_Sleepers):
         self._latest, self._heard_at, self._echoed_at = message, now, echoed_at
 
     def heard_at(self) -> float:
-        """When the latest heartbeats arrived."""
+        """Returns when the latest heartbeats arrived."""
         return self._heard_at
 
     def oldest_age(self, now: float) -> float:
-        """At least the highest `age` of the groups."""
+        """Returns an upper bound on the `age` of all the groups."""
         return now - self._echoed_at + max(self._latest.quorum_ages_ms, default=0) / 1000
 
     def age(self, number: int, now: float) -> float:

@@ -29,11 +29,11 @@ At most MARK_AFTER, so that the last sync before an idle time writes them.
 
 
 class WalSync:
-    """See the module docstring.
+    """Starts the WAL's syncs and handles their results.
 
     Attributes:
-        mark_at: when a mark is due, so that a turn is needed.
-        closed: no sync starts, and the end of a running one is ignored.
+        mark_at: The time at which a mark is due, and so a turn is needed.
+        closed: Once set, no sync starts, and the end of a running one is ignored.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class WalSync:
         synced: Callable[[int, float], None],
         fatal: Callable[[BaseException], None],
     ) -> None:
-        """synced: called with the durable LSN and the seconds that the sync took."""
+        """Arranges for `synced` to be called with the durable LSN and duration in seconds of each sync."""
         self.mark_at = float("inf")
         self.closed = False
         self._wal = wal

@@ -19,18 +19,18 @@ from holdfast_raft.node.clock_jumps import OWN, JumpFilter
 from holdfast_raft.platform.clock import Clock
 
 AGING = 0.05
-"""A known range counts as wider by this many seconds a second, so that new replies replace it."""
+"""The seconds per second by which a known range widens, so that new replies replace it."""
 ASK_EVERY = 0.5
-"""The replies also show which peers this node reaches (peers.py)."""
+"""Seconds between heartbeats to all peers. The replies also show which are reachable (peers.py)."""
 TICK_MS = 1.0
-"""Wall clocks have whole milliseconds."""
+"""The resolution of wall clocks."""
 CLOSE_MS = 250.0
-"""Synchronized clocks differ by less."""
+"""The difference within which two clocks count as synchronized."""
 SUSPENSION_MIN = 0.002
 
 
 class _Range(NamedTuple):
-    """The offset of a peer's clock lies between the two. heard_at: `Clock.elapsed`."""
+    """The bounds on a peer's clock offset, and when they were measured by `Clock.elapsed`."""
 
     low_ms: float
     high_ms: float
@@ -38,7 +38,7 @@ class _Range(NamedTuple):
 
 
 class WallClocks:
-    """See the module docstring."""
+    """Estimates the peers' wall clock offsets from their heartbeat replies."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -52,13 +52,13 @@ class WallClocks:
         self._peers[peer] = None
 
     def disconnected(self, peer: int) -> None:
-        """Forgets its clock: the next process may have another one."""
+        """Forgets the peer's clock, because its next process may have a different one."""
         self._peers.pop(peer, None)
         self._ranges.pop(peer, None)
         self._jumps.forget(peer)
 
     def to_ask(self, now: float) -> list[int]:
-        """The peers that need a heartbeat: every ASK_EVERY all, otherwise those whose clock is not known."""
+        """Returns the peers whose clock is unknown, or all peers once every `ASK_EVERY` seconds."""
         if now < self._ask_all_at:
             return [peer for peer in self._peers if peer not in self._ranges]
         self._ask_all_at = now + ASK_EVERY
@@ -66,7 +66,7 @@ class WallClocks:
         return list(self._peers)
 
     def take(self, peer: int, wall_ms: int, asked_at: float) -> None:
-        """Takes the clock in a reply. asked_at: when the heartbeat was sent, in monotonic seconds."""
+        """Records the wall clock in a reply to the heartbeat sent at the monotonic time `asked_at`."""
         elapsed, now = self._clock.elapsed(), self._clock.monotonic()
         if elapsed - now > self._suspended + SUSPENSION_MIN:
             self._suspended, self._awake_since = elapsed - now, now
@@ -79,17 +79,17 @@ class WallClocks:
             self._ranges[peer] = new
 
     def own_offset_ms(self) -> float:
-        """This node's wall clock minus `Clock.elapsed`. It is never too high."""
+        """Returns this node's wall clock minus `Clock.elapsed`. The result is never too high."""
         clock = self._clock
-        # Twice, because the process may be interrupted between the two clocks.
+        # It is measured twice, because the process may be interrupted between reading the two clocks.
         return max(clock.wall_ms() - 1000 * clock.elapsed(), clock.wall_ms() - 1000 * clock.elapsed())
 
     def peer_offsets_ms(self, own_ms: float) -> dict[int, float]:
-        """The same for each peer that has replied. own_ms: `own_offset_ms`."""
+        """Returns the likely offset of each peer that has replied, given this node's own offset."""
         return {peer: _likely_ms(known, own_ms) for peer, known in self._ranges.items()}
 
     def believed_offsets_ms(self) -> dict[int, float]:
-        """The offsets of the peers and of OWN, without the jumps that are on probation (clock_jumps.py)."""
+        """Returns the offsets of the peers and of OWN, without jumps on probation (clock_jumps.py)."""
         own_ms = self.own_offset_ms()
         return self._jumps.believed({OWN: own_ms, **self.peer_offsets_ms(own_ms)}, self._clock.elapsed())
 
@@ -99,7 +99,7 @@ def _likely_ms(known: _Range, own_ms: float) -> float:
 
 
 def _replaces(new: _Range, known: _Range) -> bool:
-    """The narrower range counts, unless they do not overlap: then the peer's clock has jumped."""
+    """Returns whether the new range is narrower, or is disjoint because the peer's clock has jumped."""
     if new.low_ms > known.high_ms or new.high_ms < known.low_ms:
         return True
     age_ms = 1000 * (new.heard_at - known.heard_at)

@@ -12,8 +12,10 @@ from holdfast_raft.platform.job_thread import NewThread, SystemThread
 from holdfast_raft.platform.runner import Done, Job
 
 TIMER_STEP_S: Final = 0.001
-"""uvloop rounds timers to whole milliseconds, and a delay below 0.5 ms means the next pass of the loop.
-Without rounding up, the loop would spin until the deadline.
+"""The step to which timer delays are rounded up.
+
+uvloop rounds timers to whole milliseconds, and a delay below 0.5 ms means the next pass of the loop. Without
+rounding up, the loop would spin until the deadline.
 """
 
 
@@ -26,7 +28,7 @@ class AsyncioRunner:
         soon: Callable[[Callable[[], None]], object] | None = None,
         new_thread: NewThread = SystemThread,
     ) -> None:
-        """soon: in place of the loop's `call_soon`, for an owner that orders the work of a pass."""
+        """Starts both threads. An owner that orders the work of a pass replaces `call_soon` with `soon`."""
         self._loop, self._soon = loop, soon or loop.call_soon
         self._wal = new_thread("holdfast-wal")
         self._files = new_thread("holdfast-files")
@@ -54,5 +56,8 @@ class AsyncioRunner:
             self._loop.call_soon_threadsafe(done, error)
 
     def close(self, patience_s: float | None = None) -> bool:
-        """Waits for the remaining jobs. Close the driver first. False: none has ended for `patience_s`."""
+        """Waits for the remaining jobs. Returns False if none finishes for `patience_s` seconds.
+
+        Close the driver first.
+        """
         return self._wal.close(patience_s) and self._files.close(patience_s)

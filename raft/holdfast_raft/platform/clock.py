@@ -14,13 +14,13 @@ class Clock(Protocol):
     """Two monotonic clocks and a wall clock."""
 
     def monotonic(self) -> float:
-        """Seconds. Never decreases. Not comparable between nodes."""
+        """Returns a time in seconds that never decreases and is not comparable between nodes."""
         ...
 
     def elapsed(self) -> float:
-        """As `monotonic`, but with the time in which the machine was suspended."""
+        """Returns monotonic seconds, including the time during which the machine was suspended."""
         ...
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, as the operating system reports them. May jump."""
+        """Returns the operating system's milliseconds since 1970, which may jump."""
         ...

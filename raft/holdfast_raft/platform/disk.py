@@ -16,9 +16,7 @@ class File(Protocol):
     """An open file."""
 
     def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
-        """Writes the pieces one after the other from `offset` on. Raises OSError if not all bytes are
-        written.
-        """
+        """Writes the chunks consecutively from `offset`. Raises OSError unless all bytes are written."""
         ...
 
     def read_at(self, offset: int, size: int) -> bytes:
@@ -28,7 +26,7 @@ class File(Protocol):
     def size(self) -> int: ...
 
     def sync(self) -> None:
-        """Like fdatasync: everything written before survives a power loss once this returns."""
+        """Makes everything written so far survive a power loss, like fdatasync."""
         ...
 
     def close(self) -> None: ...
@@ -42,13 +40,11 @@ class Disk(Protocol):
         ...
 
     def names(self, folder: str) -> list[str]:
-        """The names in the folder, sorted."""
+        """Returns the sorted names in the folder."""
         ...
 
     def create(self, path: str, size: int) -> File:
-        """Creates a file of `size` zero bytes with allocated blocks. Fails if it exists or the disk
-        is full.
-        """
+        """Creates a preallocated file of `size` zero bytes. Fails if it exists or the disk is full."""
         ...
 
     def open(self, path: str) -> File:
@@ -72,10 +68,10 @@ class Disk(Protocol):
     def free_bytes(self) -> int: ...
 
     def used_bytes(self) -> int:
-        """The space that the WAL, the snapshots and their reserve take. It looks at each file."""
+        """Returns the space that the WAL, the snapshots and their reserve use, by examining each file."""
         ...
 
 
 def describe_path(disk: Disk, path: str) -> str:
-    """The full path, for messages. Disks of tests may have no `root`."""
+    """Returns the full path for use in messages. Test disks may have no `root`."""
     return "/".join(filter(None, (str(getattr(disk, "root", "")), path)))

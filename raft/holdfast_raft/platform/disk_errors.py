@@ -40,9 +40,9 @@ _CAUSES: Final = {
 
 
 def explain(error: OSError, where: str = "") -> str:
-    """The error as a sentence: what happened, to which file, and what to do.
+    """Returns a sentence that says what happened, to which file, and what to do.
 
-    where: the file, if the error has no file name.
+    `where` names the file if the error does not.
     """
     place = str(error.filename or where)
     cause = _CAUSES.get(error.errno or 0)

@@ -25,7 +25,8 @@ from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval, keep_w
 
 GONE = "gone"
 """Folder for files that are being removed."""
-_UNLIMITED_BYTES = 1 << 50  # of a file system that reports no size; only a failed write shows its end
+# Assumed for a file system that reports no size. Only a failed write shows its limit.
+_UNLIMITED_BYTES = 1 << 50
 _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
 _HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one now
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
@@ -96,14 +97,14 @@ class RealFile:
 
 
 class SameDirectory:
-    """Gives the paths for changes in a directory, for as long as its own path leads to it."""
+    """Resolves paths for changes in a directory, as long as its path still leads to that directory."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._opened = root.stat()
 
     def path_of(self, name: str) -> Path:
-        """Raises OSError if the directory is gone or replaced."""
+        """Returns the full path of `name`. Raises OSError if the directory is gone or was replaced."""
         with contextlib.suppress(FileNotFoundError):  # callers take that for a file which is already removed
             if os.path.samestat(self._root.stat(), self._opened):
                 return self._root / name
@@ -111,7 +112,7 @@ class SameDirectory:
 
 
 class _Allocations:
-    """The calls that take or free the blocks of a file. Meanwhile these are in no file, and not free."""
+    """Tracks calls that allocate or free blocks, during which those are neither in a file nor free."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -129,7 +130,7 @@ class _Allocations:
                 self._changed.notify_all()
 
     def between(self, measure: Callable[[], int]) -> int:
-        """A measurement that no such call has overlapped. The calls never wait for it."""
+        """Repeats `measure` until no allocation overlaps it. Allocations never wait for a measurement."""
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._begun == self._ended)
@@ -209,7 +210,7 @@ class FileDisk:
 
 
 class ReadOnlyDisk(FileDisk):
-    """The same directory, opened for reading only."""
+    """A `FileDisk` that is opened for reading only."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -236,7 +237,7 @@ class ReadOnlyDisk(FileDisk):
 
 
 def _size_of(folder: str | Path) -> int:
-    """Files may be removed meanwhile."""
+    """Returns the total size of the files in a folder, skipping any that are removed meanwhile."""
     total = 0
     with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
         for entry in entries:

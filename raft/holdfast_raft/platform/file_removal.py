@@ -29,9 +29,9 @@ logger = logging.getLogger(__name__)
 LARGE_BYTES = 4 << 20
 STEP_BYTES = 1 << 20
 STEP_EVERY = 0.01
-"""In seconds. 100 MiB a second, several times the growth rate of a node's log."""
+"""Seconds between steps. This frees 100 MiB a second, several times the growth of a node's log."""
 RETRY_EVERY = 0.05
-"""In seconds, for a file that is still open."""
+"""Seconds between attempts to remove a file that is still open."""
 
 
 def keep_while_open(descriptor: int) -> None:
@@ -44,7 +44,7 @@ class FileRemoval:
     """Removes files one after the other on its own thread."""
 
     def __init__(self, folder: Path) -> None:
-        """folder: holds the files until they are removed. It must be on the same file system."""
+        """Uses `folder`, which must be on the same file system, to hold files until they are removed."""
         self._folder = folder
         self._numbers = 0
         self._waiting: queue.SimpleQueue[Path] = queue.SimpleQueue()
@@ -82,7 +82,7 @@ class FileRemoval:
 
 
 def _shrink(path: Path) -> None:
-    """Raises BlockingIOError if the file is still open."""
+    """Truncates a file in steps and unlinks it. Raises BlockingIOError if it is still open."""
     if path.stat().st_nlink == 1:
         with path.open("r+b", buffering=0) as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

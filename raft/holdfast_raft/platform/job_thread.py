@@ -17,11 +17,11 @@ class JobThread(Protocol):
     """Runs jobs one at a time, in the order of their submission."""
 
     def submit(self, job: Callable[[], object]) -> None:
-        """Does not block. The job must not raise."""
+        """Queues a job without blocking. The job must not raise."""
         ...
 
     def close(self, patience_s: float | None) -> bool:
-        """Ends the thread after its remaining jobs. False: none of them has ended for `patience_s`."""
+        """Ends the thread after its remaining jobs. Returns False if none finishes for `patience_s`."""
         ...
 
 

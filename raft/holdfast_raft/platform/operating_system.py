@@ -57,7 +57,7 @@ def sync(descriptor: int) -> None:
 
 
 def sync_data(descriptor: int) -> None:
-    """Like `sync`, but may leave out the file's times."""
+    """Makes a file's data survive a power loss, but not necessarily its timestamps."""
     if IS_LINUX:
         os.fdatasync(descriptor)
     else:
@@ -75,7 +75,7 @@ def allocate(descriptor: int, size: int) -> None:
 
 
 def _try_fcntl(descriptor: int, command: int, argument: int | bytes) -> bool:
-    """Returns False if the file system lacks the command. Raises OSError if the command fails."""
+    """Runs an fcntl command, and returns False if the file system lacks it. Other errors are raised."""
     try:
         fcntl.fcntl(descriptor, command, argument)
     except OSError as problem:
@@ -86,7 +86,7 @@ def _try_fcntl(descriptor: int, command: int, argument: int | bytes) -> bool:
 
 
 def _disable_copy_on_write(descriptor: int) -> None:
-    """For btrfs. Other file systems refuse the call and do not need it."""
+    """Turns off copy-on-write on btrfs. Other file systems refuse the call and do not need it."""
     flags = bytearray(8)
     with contextlib.suppress(OSError):
         fcntl.ioctl(descriptor, _GET_FLAGS, flags)
@@ -98,7 +98,7 @@ def _disable_copy_on_write(descriptor: int) -> None:
 
 
 def usable_cpus() -> set[int]:
-    """The numbers of the CPUs on which this process may run."""
+    """Returns the numbers of the CPUs on which this process may run."""
     return os.sched_getaffinity(0) if IS_LINUX else set(range(os.cpu_count() or 1))
 
 
@@ -154,7 +154,7 @@ def close_if_unanswered(connection: socket.socket, within_ms: int) -> None:
 
 
 def unsent_bytes(connection: socket.socket) -> int:
-    """The bytes that wait in the kernel's send buffer. 0 if it does not tell, as for a Unix socket."""
+    """Returns the bytes in the kernel's send buffer, or 0 if unknown, as for a Unix socket."""
     try:
         if IS_LINUX:
             return int.from_bytes(fcntl.ioctl(connection.fileno(), _SIOCOUTQNSD, bytes(4)), sys.byteorder)
@@ -164,7 +164,7 @@ def unsent_bytes(connection: socket.socket) -> int:
 
 
 def unread_bytes(connection: socket.socket) -> int:
-    """The bytes that wait in the kernel's receive buffer. 0 if the socket is closed."""
+    """Returns the bytes in the kernel's receive buffer, or 0 if the socket is closed."""
     try:
         return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
     except (OSError, ValueError):
@@ -172,7 +172,7 @@ def unread_bytes(connection: socket.socket) -> int:
 
 
 def is_closed_by_peer(connection: socket.socket) -> bool:
-    """Whether the peer has closed a connection that is not being read. Only Linux tells."""
+    """Returns whether the peer has closed a connection that is not being read. Only Linux can tell."""
     if not IS_LINUX or connection.fileno() < 0:
         return False
     poll = select.poll()
@@ -185,7 +185,7 @@ def is_closed_by_peer(connection: socket.socket) -> bool:
 
 @contextlib.contextmanager
 def short_path(folder: Path) -> Iterator[str]:
-    """A short path to a folder, because a socket's path may have only about 100 bytes. Raises OSError."""
+    """Yields a short path to a folder, as socket paths are limited to about 100 bytes. May raise OSError."""
     if IS_LINUX:
         handle = os.open(folder, os.O_PATH | os.O_CLOEXEC)
         try:
@@ -199,7 +199,7 @@ def short_path(folder: Path) -> Iterator[str]:
 
 
 def local_address(name: str) -> str:
-    """The address of a Unix socket that the processes of this user find by its name.
+    """Returns the address of a Unix socket that this user's processes can find by its name.
 
     On Linux it is abstract, and so needs no writable folder. macOS gives each user a temporary folder.
     """
@@ -220,7 +220,7 @@ def local_listener(name: str) -> Iterator[socket.socket]:
 
 
 def listening_user(connection: socket.socket, name: str) -> int:
-    """The id of the user whose process has accepted this connection to `local_address(name)`."""
+    """Returns the id of the user whose process accepted this connection to `local_address(name)`."""
     if not IS_LINUX:
         return Path(local_address(name)).stat().st_uid
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)

@@ -43,7 +43,7 @@ class _SimFile:
         self.synced_size = self.size
 
     def sync_some(self, rng: random.Random) -> None:
-        """Each unsynced write is kept, lost or kept in part. After that none counts as unsynced."""
+        """Randomly keeps, loses or truncates each unsynced write, and then treats all as synced."""
         for offset, data in self.unsynced:
             fate = rng.randrange(3)
             if fate:
@@ -69,21 +69,22 @@ def _folder_of(path: str) -> str:
 
 
 class SimDisk:
-    """disk.Disk in memory.
+    """An in-memory implementation of `disk.Disk` with fault injection.
 
     Attributes:
-        fail: called with (what, path) before each call takes effect; may raise OSError or MachineGone.
-        after: called with (what, path) after each call that changed something; may raise MachineGone.
-        powered: while False, every call except `close` raises MachineGone.
-        space: size limit of all files together, in bytes.
-        refusals: calls that failed for lack of space.
+        fail: Called with (what, path) before each call takes effect. It may raise OSError or MachineGone.
+        after: Called with (what, path) after each call that changed something. It may raise MachineGone.
+        powered: While this is False, every call except `close` raises MachineGone.
+        space: The size limit of all files together, in bytes.
+        refusals: The number of calls that failed for lack of space.
     """
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._files: dict[str, _SimFile] = {}  # names as the process sees them
         self._durable: dict[str, _SimFile] = {}  # names as of the last sync_dir of their folder
-        # By folder, the changes since then, one list for each call: name and its new file (None: removed).
+        # The changes since then, by folder. Each call has a list of names with their new file, or None if
+        # removed.
         self._unsynced: defaultdict[str, list[list[tuple[str, _SimFile | None]]]] = defaultdict(list)
         self.fail: Callable[[str, str], None] | None = None
         self.after: Callable[[str, str], None] | None = None
@@ -105,17 +106,17 @@ class SimDisk:
                     file.synced[offset] ^= 1
 
     def durable_contains(self, folder_prefix: str, data: bytes) -> bool:
-        """Whether these bytes surely survive a power loss, in a file with such a name that survives too."""
+        """Returns whether `data` is sure to survive a power loss, in a durable file under this prefix."""
         return any(
             data in file.synced for name, file in self._durable.items() if name.startswith(folder_prefix)
         )
 
     def durable_names(self, prefix: str) -> list[str]:
-        """Names with this prefix that surely survive a power loss."""
+        """Returns the names with this prefix that are sure to survive a power loss."""
         return sorted(name for name in self._durable if name.startswith(prefix))
 
     def lose_power(self) -> None:
-        """Decides what happens to unsynced data; see the module docstring."""
+        """Simulates a power loss, which keeps a random part of the unsynced names and data."""
         for calls in self._unsynced.values():
             self._make_durable(calls[: self._rng.randint(0, len(calls))])
         self._unsynced.clear()
@@ -183,19 +184,19 @@ class SimDisk:
     # ---- for SimOpenFile -----------------------------------------------------------------------------
 
     def begin(self, what: str, path: str) -> None:
-        """Runs before each call takes effect."""
+        """Checks the power and runs the `fail` hook before a call takes effect."""
         if not self.powered:
             raise MachineGone(what, path)
         if self.fail is not None:
             self.fail(what, path)
 
     def done(self, what: str, path: str) -> None:
-        """Runs after a call took effect."""
+        """Runs the `after` hook once a call has taken effect."""
         if self.after is not None:
             self.after(what, path)
 
     def take(self, more: int, path: str) -> None:
-        """Takes space for `more` bytes. Raises OSError if there is none."""
+        """Raises OSError if the disk has no space for `more` bytes."""
         if more > 0 and more > self.free_bytes():
             self.refusals += 1
             raise OSError(errno.ENOSPC, "No space left on device", path)
@@ -233,7 +234,7 @@ def _apply(files: dict[str, _SimFile], names: Sequence[tuple[str, _SimFile | Non
 
 
 class SimOpenFile:
-    """disk.File over a _SimFile."""
+    """An open file of a `SimDisk`. Implements `disk.File`."""
 
     def __init__(self, disk: SimDisk, path: str, file: _SimFile) -> None:
         self._disk = disk

@@ -37,13 +37,13 @@ SPLIT_ABOVE_BYTES = 1024
 
 
 class _Lane:
-    """One lane in one direction. batch: the last messages sent, which arrive at `arrival`."""
+    """One lane in one direction. `batch` holds the last messages sent, which arrive at `arrival`."""
 
     __slots__ = ("arrival", "batch")
 
     def __init__(self) -> None:
         self.arrival = 0.0
-        self.batch: list[PeerMessage] | None = None  # None: it has arrived
+        self.batch: list[PeerMessage] | None = None  # None once it has arrived
 
 
 class _Connection:
@@ -60,7 +60,7 @@ class _Connection:
 
 
 class _Stall:
-    """An interruption of one direction. waiting: messages with their lane, in the order sent."""
+    """An interruption of one direction. `waiting` holds the messages and their lanes, in order."""
 
     __slots__ = ("breaks_at", "cancel", "waiting")
 
@@ -74,16 +74,16 @@ class SimNetwork:
     """All links between the nodes of a world.
 
     Attributes:
-        link_seconds: (source, target) -> delay of this link instead of `delay_seconds`.
-        notice_seconds: time until a process learns that its connection broke.
-        keepalive_seconds: how long a connection survives a stall.
-        reconnect_seconds: time until a reset connection is up again.
-        coalesce: probability that a message arrives in one event with the previous one on its lane, if it
-            does not become faster than its link by that.
-        split: probability that a message above SPLIT_ABOVE_BYTES takes its delay twice.
-        tamper: called with every message sent; returns the message to deliver, or None to lose it.
-        observe: called with every message as it was sent.
-        delivered, lost, coalesced, splits: counts of messages.
+        link_seconds: The delays that override `delay_seconds` for single links, by (source, target).
+        notice_seconds: The time until a process learns that its connection broke.
+        keepalive_seconds: How long a connection survives a stall.
+        reconnect_seconds: The time until a reset connection is up again.
+        coalesce: The probability that a message arrives in one event with the previous one on its lane,
+            unless that would make it faster than its link.
+        split: The probability that a message above SPLIT_ABOVE_BYTES takes its delay twice.
+        tamper: Called with every message sent. It returns the message to deliver, or None to lose it.
+        observe: Called with every message as it was sent.
+        delivered, lost, coalesced, splits: Message counters.
     """
 
     def __init__(self, world: World, delay_seconds: Span = QUICK) -> None:
@@ -112,18 +112,18 @@ class SimNetwork:
         return (a, b) if a < b else (b, a)
 
     def connection(self, a: int, b: int) -> int:
-        """Number of the connection between two nodes; 0: none."""
+        """Returns the number of the connection between two nodes, or 0 if there is none."""
         connection = self._connections.get(self.pair(a, b))
         return 0 if connection is None else connection.number
 
     def join(self, end: SimTransport) -> None:
-        """A node's process starts and connects to all reachable processes."""
+        """Connects a process that has just started to all reachable processes."""
         self.ends[end.node] = end
         for other in list(self.ends):
             self._try_connect(end.node, other)
 
     def leave(self, node: int) -> None:
-        """A node's process ended: its peers see their connections closed."""
+        """Closes the connections of a node whose process has ended."""
         self.ends.pop(node, None)
         for pair in [p for p in self._connections if node in p]:
             self._disconnect(pair, closed_by=node)
@@ -131,7 +131,7 @@ class SimNetwork:
     def cut(self, a: int, b: int, *, closed_by: int | None = None) -> None:
         """Breaks the connection between a and b and prevents a new one.
 
-        closed_by: a proxy closes it, so the other node concludes that this one's process has ended.
+        With `closed_by`, a proxy closes it, so the other node concludes that this node's process has ended.
         """
         self._cut.add(self.pair(a, b))
         self._disconnect(self.pair(a, b), closed_by)
@@ -259,13 +259,13 @@ class SimNetwork:
         self.world.at(lane.arrival, arrive, target)
 
     def waiting_bytes(self, source: int, target: int) -> int:
-        """Bytes on the bulk lane that a stall holds back."""
+        """Returns the bytes on the bulk lane that a stall is holding back."""
         stall = self._stalls.get((source, target))
         return 0 if stall is None else sum(payload_bytes(message) for message, bulk in stall.waiting if bulk)
 
 
 class SimTransport:
-    """transport.Transport of one node's process."""
+    """The simulated `Transport` of one node's process."""
 
     def __init__(self, network: SimNetwork, node: int) -> None:
         self.node = node
@@ -319,7 +319,7 @@ class SimTransport:
 
 
 def payload_bytes(message: PeerMessage) -> int:
-    """Bytes of the message's payload, without its own fields."""
+    """Returns the size of the message's payload, without its other fields."""
     if isinstance(message, Appends):
         return sum(map(len, message.commands))
     if isinstance(message, RaftMessage):

@@ -18,7 +18,7 @@ from heapq import heappop, heappush
 from holdfast_raft.platform.runner import Done, Job
 
 Span = tuple[float, float]
-"""Seconds: at least, at most."""
+"""A range of durations, as the minimum and maximum in seconds."""
 QUICK: Span = (0.0001, 0.002)
 FOREVER = float("inf")
 
@@ -28,13 +28,13 @@ class MachineGone(BaseException):
 
 
 class _Event:
-    """A scheduled call. act: None once it is cancelled."""
+    """A scheduled call. `act` is None once it is cancelled."""
 
     __slots__ = ("act", "boot", "owner")
 
     def __init__(self, act: Callable[[], None], owner: int, boot: int) -> None:
         self.act: Callable[[], None] | None = act
-        self.owner = owner  # node whose loop runs it; 0: the world
+        self.owner = owner  # the node whose loop runs it, or 0 for the world
         self.boot = boot
 
     def cancel(self) -> None:
@@ -42,9 +42,11 @@ class _Event:
 
 
 class _Machine:
-    """The clocks of one node. They have counted `now * rate + shift`.
+    """The clocks of one node, which read `now * rate + shift`.
 
-    lost: what `monotonic` has missed in suspensions. stands_at: its value in the current one.
+    Attributes:
+        lost: The time that `monotonic` has missed during suspensions.
+        stands_at: The value of `monotonic` during the current suspension.
     """
 
     __slots__ = ("lost", "rate", "shift", "stands_at")
@@ -62,12 +64,12 @@ class World:
         self.rng = random.Random(seed)
         self.now = 1000.0
         self.steps = 0
-        """Events executed."""
+        """The number of events executed."""
         self.after: Callable[[int], None] | None = None
         """Called after every event with its owner. An exception in it ends the run."""
         self.wall_offset_ms: dict[int, int] = {}
         self.hangs_until: dict[tuple[int, str], float] = {}
-        """By node and thread: no job ends before this time."""
+        """The time before which no job ends, by node and thread."""
         self.own_monotonics = False
         """Whether each process's monotonic clock starts at another value, as on real machines."""
         self.machines: defaultdict[int, _Machine] = defaultdict(_Machine)
@@ -78,7 +80,7 @@ class World:
         self._resumed_at: defaultdict[int, float] = defaultdict(float)
 
     def rng_of(self, part: str) -> random.Random:
-        """The generator of one part of this world."""
+        """Returns a seeded random generator for one part of this world."""
         return random.Random(f"{self.seed}/{part}")  # a str is seeded by its SHA-512, not by hash()
 
     def at(self, when: float, act: Callable[[], None], owner: int = 0) -> Callable[[], None]:
@@ -130,31 +132,31 @@ class World:
         return True
 
     def boot(self, node: int) -> None:
-        """The node's process starts. Events of an earlier process never run."""
+        """Starts a new process on the node. Events of an earlier process never run."""
         self._boots[node] += 1
         self._paused.pop(node, None)
         self._wake_machine(node)
 
     def boots(self, node: int) -> int:
-        """The number of processes that the node has had."""
+        """Returns the number of processes that the node has had."""
         return self._boots[node]
 
     def monotonic_offset(self, node: int) -> float:
-        """How far the clock of the node's current process is ahead of `now`."""
+        """Returns how far the clock of the node's current process is ahead of `now`."""
         return float((node * 7919 + self._boots[node] * 104729) % 10007) if self.own_monotonics else 0.0
 
     def pause(self, node: int) -> None:
-        """SIGSTOP."""
+        """Pauses the node's process, like SIGSTOP."""
         self._paused.setdefault(node, [])
 
     def set_rate(self, node: int, rate: float) -> None:
-        """From now on all clocks of the node count so many seconds in one."""
+        """Makes all of the node's clocks advance by `rate` seconds per second from now on."""
         machine = self.machines[node]
         machine.shift += self.now * (machine.rate - rate)
         machine.rate = rate
 
     def suspend(self, node: int) -> None:
-        """As `pause`, and its monotonic clock stands still. The others continue."""
+        """Pauses the node and stops its monotonic clock. Its other clocks continue."""
         self.pause(node)
         machine = self.machines[node]
         if machine.stands_at is None:
@@ -167,7 +169,7 @@ class World:
             machine.stands_at = None
 
     def resume(self, node: int) -> None:
-        """SIGCONT: the events that waited run now, in order."""
+        """Resumes the node, like SIGCONT. The events that have waited run now, in order."""
         self._wake_machine(node)
         if node in self._paused:
             self._resumed_at[node] = self.now
@@ -178,12 +180,12 @@ class World:
         return node in self._paused
 
     def resumed_at(self, node: int) -> float:
-        """When it was last resumed; 0: never."""
+        """Returns when the node was last resumed, or 0 if it never was."""
         return self._resumed_at[node]
 
 
 class SimClock:
-    """clock.Clock of one node."""
+    """The simulated `Clock` of one node."""
 
     def __init__(self, world: World, node: int) -> None:
         self._world = world
@@ -206,14 +208,15 @@ class SimClock:
 
 
 def usual_seconds() -> dict[str, Span]:
-    """How long a job of each thread takes on a healthy disk."""
+    """Returns how long a job of each thread takes on a healthy disk."""
     return {"wal": QUICK, "files": QUICK}
 
 
 class SimRunner:
-    """Runner of one node: its loop, and threads whose jobs take a random time.
+    """The simulated `Runner` of one node: its loop, and threads whose jobs take a random time.
 
-    seconds: shortest and longest job of the threads "wal" and "files". It may be changed at any time.
+    `seconds` holds the shortest and longest job of the threads "wal" and "files". It may be changed at any
+    time.
     """
 
     def __init__(self, world: World, node: int, seconds: dict[str, Span] | None = None) -> None:

@@ -13,12 +13,12 @@ from collections.abc import Callable
 from holdfast_raft.platform.disk_errors import NO_ROOM
 
 MORE_BYTES = 1 << 20
-"""Try again when this much more space is free than before."""
+"""The additional free space after which a snapshot is tried again."""
 RETRY_AFTER_S = 30.0
 
 
 class SnapshotAdmission:
-    """The decision for one replica. free_bytes: free space of its disk. monotonic: clock in seconds."""
+    """Decides from the disk's free space whether one replica accepts a leader's snapshot."""
 
     __slots__ = ("_free_at_start", "_free_bytes", "_monotonic", "_retry_at", "_too_little_bytes")
 
@@ -26,11 +26,11 @@ class SnapshotAdmission:
         self._free_bytes = free_bytes
         self._monotonic = monotonic
         self._free_at_start = 0  # free space when the current snapshot began
-        self._too_little_bytes = -1  # free space when the last snapshot that did not fit began; -1: none
+        self._too_little_bytes = -1  # free space at the start of the last snapshot that did not fit, or -1
         self._retry_at = 0.0
 
     def may_begin(self) -> bool:
-        """Whether a snapshot that begins now may fit."""
+        """Returns whether a snapshot that begins now may fit."""
         try:
             free = self._free_bytes()
         except OSError:  # the write will report the error

@@ -63,7 +63,12 @@ class SnapshotDamaged(Exception):
 
 
 class SnapshotInfo(NamedTuple):
-    """A complete snapshot on disk. path: in the data directory. bytes: size of the data in its chunks."""
+    """A complete snapshot on disk.
+
+    Attributes:
+        path: The path within the data directory.
+        bytes: The size of the data in its chunks.
+    """
 
     group: int
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
@@ -179,12 +184,12 @@ class SnapshotReader:
         )
 
     def chunks(self) -> Iterator[bytes]:
-        """All chunks in order. Raises SnapshotDamaged."""
+        """Yields all chunks in order. Raises SnapshotDamaged for a bad chunk."""
         for number in range(self.info.chunk_count):
             yield self.chunk(number)
 
     def chunk(self, number: int) -> bytes:
-        """The chunk with this number, from 0 on. Raises SnapshotDamaged."""
+        """Returns the chunk with this zero-based number. Raises SnapshotDamaged if it is bad."""
         assert 0 <= number < self.info.chunk_count, f"no chunk {number} in {self.info.path}"
         while len(self._positions) <= number:
             self._read(len(self._positions) - 1)
@@ -212,7 +217,7 @@ class SnapshotReader:
 
 
 class SnapshotStore:
-    """The snapshots of all groups of a node. pace: at which the groups take them."""
+    """The snapshot files of all groups of a node, and the shared `pace` at which they are taken."""
 
     def __init__(self, disk: Disk, sync_every_bytes: int = SYNC_EVERY_BYTES) -> None:
         """Deletes the files of unfinished snapshots, and empty folders. Blocks."""
@@ -233,16 +238,16 @@ class SnapshotStore:
         return f"<SnapshotStore {sum(map(len, self._known.values()))} files of {len(self._known)} groups>"
 
     def begin(self, group: int, index: int, term: int) -> SnapshotWriter:
-        """A writer for the snapshot at (index, term). It replaces an existing snapshot at that position."""
+        """Returns a writer for the snapshot at (index, term), which replaces any existing one there."""
         temporary = f"{_folder(group)}/{index}-{term}.{next(self._numbers)}.tmp"
         return SnapshotWriter(self, group, index, term, temporary)
 
     def groups(self) -> list[int]:
-        """The groups that have snapshots on this node."""
+        """Returns the groups that have snapshots on this node."""
         return [group for group, positions in self._known.copy().items() if positions]
 
     def latest(self, group: int) -> SnapshotInfo | None:
-        """The newest snapshot. None: there is none.
+        """Returns the group's newest snapshot, or None if it has none.
 
         Raises SnapshotDamaged if its header or footer is unreadable. An older snapshot cannot replace a
         damaged one, because the log does not contain the entries between them.
@@ -259,7 +264,7 @@ class SnapshotStore:
         self._remove(group, lambda each: each == index)
 
     def has_older(self, group: int) -> bool:
-        """Whether there is a snapshot besides the latest."""
+        """Returns whether the group has a snapshot besides the latest."""
         return len(self._known.get(group, ())) > 1
 
     def remove_older(self, group: int, keep_index: int) -> None:
@@ -313,7 +318,7 @@ class SnapshotStore:
 
 
 def stored_indexes(disk: Disk) -> dict[int, list[int]]:
-    """The indexes of each group's snapshots, by the names of the files. Changes nothing. Blocks."""
+    """Returns the indexes of each group's snapshots, from the file names. It only reads, and blocks."""
     folders = disk.names(FOLDER) if FOLDER in disk.names("") else []
     found: dict[int, list[int]] = {}
     for group in map(int, filter(str.isdecimal, folders)):
@@ -324,7 +329,7 @@ def stored_indexes(disk: Disk) -> dict[int, list[int]]:
 
 
 def newest_readable(disk: Disk, group: int) -> SnapshotInfo | None:
-    """The group's newest snapshot without damage. Reads all of it, and changes nothing. Blocks."""
+    """Returns the group's newest undamaged snapshot. It blocks to read all of it, and changes nothing."""
     for position in sorted(filter(None, map(_position_in, disk.names(_folder(group)))), reverse=True):
         path = _path(group, *position)
         with contextlib.closing(disk.open(path)) as file, contextlib.suppress(SnapshotDamaged):
@@ -336,7 +341,7 @@ def newest_readable(disk: Disk, group: int) -> SnapshotInfo | None:
 
 
 def _position_in(name: str) -> tuple[int, int] | None:
-    """The index and term in a file name. None: the file is not a complete snapshot."""
+    """Returns the index and term in a file name, or None if the file is not a complete snapshot."""
     stem, _, kind = name.rpartition(".")
     index, _, term = stem.partition("-")
     return (int(index), int(term)) if kind == "snap" and index.isdecimal() and term.isdecimal() else None

@@ -20,14 +20,14 @@ from typing import Final, Protocol
 from holdfast_raft.platform.clock import Clock
 
 SLICE_S: Final = 0.0005
-"""A rest begins with the end of the step that completes this much work."""
+"""The length of a slice of work. A rest begins after the step that completes the slice."""
 CATCH_UP_S_MAX: Final = 0.02
 """The most that a slice is prolonged by."""
 LARGE_BYTES: Final = 4 << 20
 
 
 class Timers(Protocol):
-    """The time of the node. The driver implements it."""
+    """The node's clock and timers. The driver implements them."""
 
     clock: Clock
 
@@ -56,12 +56,12 @@ class SnapshotPace:
         return False
 
     def frozen(self, group: int, size_bytes: int) -> None:
-        """Notes the start of a snapshot."""
+        """Records the start of a snapshot."""
         if size_bytes >= LARGE_BYTES:
             self._large = group
 
     def released(self, group: int) -> None:
-        """Notes the end of a snapshot, and wakes the groups that waited for it, the most urgent first."""
+        """Records the end of a snapshot, and wakes the groups that waited for it, the most urgent first."""
         if self._large == group:
             waiting, self._after_large, self._large = self._after_large, {}, None
             for _, wake in sorted(waiting.values(), key=itemgetter(0), reverse=True):
@@ -74,11 +74,11 @@ class SnapshotPace:
             self._line.move_to_end(group, last=False)
 
     def work(self, step: Callable[[], bool], timers: Timers, rest_factor: float) -> None:
-        """Takes steps until the slice is used up.
+        """Runs steps until the slice is used up.
 
-        step: returns whether another one can follow immediately.
-        rest_factor: a rest is this many times as long as the work before it. Groups that wait shorten it,
-            because their logs grow meanwhile. They leave half of the loop's time to other work.
+        `step` returns whether another step can follow immediately. A rest lasts `rest_factor` times as long
+        as the work before it. Waiting groups shorten the rest, because their logs grow meanwhile, but they
+        leave half of the loop's time to other work.
         """
         while True:
             began = timers.clock.monotonic()

@@ -14,10 +14,13 @@ FOLDER = "reserve"
 
 
 class Reserve:
-    """The methods block. Use them on one thread at a time; any thread may read `bytes`."""
+    """A resizable set of placeholder files that hold disk space.
+
+    The methods block. Use them on one thread at a time; any thread may read `bytes`.
+    """
 
     def __init__(self, disk: Disk, piece_bytes: int) -> None:
-        """Takes over the pieces of an earlier process."""
+        """Adopts the files of an earlier process."""
         self.piece_bytes = piece_bytes
         self._disk = disk
         self._pieces: set[int] = set()
@@ -37,11 +40,11 @@ class Reserve:
 
     @property
     def bytes(self) -> int:
-        """How much it holds."""
+        """The size of the reserved space."""
         return len(self._pieces) * self.piece_bytes
 
     def resize(self, count: int) -> None:
-        """Holds so many pieces, or as many as the disk has room for. Raises other OSErrors."""
+        """Resizes the reserve to `count` files, or as many as fit. Other OSErrors are raised."""
         for number in sorted(self._pieces)[count:]:
             with contextlib.suppress(FileNotFoundError):
                 self._disk.unlink(f"{FOLDER}/{number}")

@@ -118,7 +118,7 @@ class SnapshotSender:
         self._acknowledged = -1
 
     def next_chunk(self, commit_index: int) -> SnapshotChunk | None:
-        """The next chunk. None: the window is full, or all chunks were sent."""
+        """Returns the next chunk, or None if the window is full or all chunks were sent."""
         if self._ahead is None or self._next_number - self._acknowledged > CHUNKS_IN_FLIGHT_MAX:
             return None
         data, self._ahead = self._ahead, next(self._chunks, None)
@@ -129,7 +129,7 @@ class SnapshotSender:
         )
 
     def replied(self, reply: SnapshotReply) -> bool:
-        """Handles an acknowledgement. False: the follower wants to restart."""
+        """Handles an acknowledgement. Returns False if the follower wants to restart."""
         if reply.refused:
             return False
         self._acknowledged = max(self._acknowledged, reply.number)
@@ -161,11 +161,11 @@ class SnapshotReceiver:
 
     @property
     def write_error(self) -> BaseException | None:
-        """The error that prevented writing the file. None: there was none."""
+        """The error that prevented writing the file, if any."""
         return self._writing.failed
 
     def belongs(self, leader: int, chunk: SnapshotChunk) -> bool:
-        """Whether this is the next expected chunk of this snapshot."""
+        """Returns whether this is the next expected chunk of this snapshot."""
         return (
             leader == self.leader
             and (chunk.index, chunk.snapshot_term) == (self.index, self.term)

@@ -29,8 +29,10 @@ from holdfast_raft.transport.stream import PeerStream
 log = logging.getLogger(__name__)
 
 PENDING_MAX: Final = 256
-"""Limit for streams without a finished handshake. If there are more, the oldest is closed. In a cluster of 64
-nodes, each opens two."""
+"""The most streams with an unfinished handshake. Beyond that, the oldest is closed.
+
+In a cluster of 64 nodes, each node opens two.
+"""
 
 _CLOSING: Final = Goodbye("this node is shutting down", closing=True)
 
@@ -53,7 +55,7 @@ class _IncomingLink:
         self.is_over = False
 
     def opened(self, link: Link) -> None:
-        """The handshake is finished. After the link's end only the hello is kept."""
+        """Records the link after the handshake. Once the link ends, only the hello is kept."""
         self.link = link
         link.ended.add_done_callback(lambda _: self._over())
 
@@ -77,7 +79,7 @@ class _IncomingLink:
 
 
 class Acceptor:
-    """See the module docstring."""
+    """Listens on the peer port and runs the handshake of incoming links."""
 
     def __init__(self, rules: HandshakeRules, owner: LinkOwner) -> None:
         self._rules = rules
@@ -221,7 +223,7 @@ class Acceptor:
             incoming.end(Goodbye("the peer closed the connection during the handshake"))
             return
         answer = encode_hello(self._rules.greeting(incoming.hello.epoch))
-        # Before the first message, which the receiver may send as soon as the link is open.
+        # The hello must precede the first message, which the receiver may send as soon as the link is open.
         control.write(answer)
         bulk.write(answer)
         incoming.opened(self._owner.open_link(incoming.hello, control, bulk))

@@ -22,15 +22,15 @@ class Receiver(Protocol):
     """The driver, as the transport uses it. All calls are made on the loop thread."""
 
     def connected(self, peer: int) -> None:
-        """Both lanes to `peer` are open. No message from it was delivered before this call."""
+        """Handles a new link to `peer`. Both lanes are open, and no message has been delivered yet."""
         ...
 
     def disconnected(self, peer: int, closed_by_peer: bool) -> None:
-        """The connection has ended. closed_by_peer: the peer's process died or shut down."""
+        """Handles the end of a link. `closed_by_peer` means that the peer's process died or shut down."""
         ...
 
     def received(self, peer: int, message: PeerMessage) -> None:
-        """Takes a message. It may send messages."""
+        """Handles a message, and may send messages itself."""
         ...
 
 
@@ -44,7 +44,7 @@ class Transport(Protocol):
     def is_connected(self, peer: int) -> bool: ...
 
     def send(self, peer: int, message: PeerMessage, *, bulk: bool = False) -> bool:
-        """Queues a message until `flush`. False: the peer is not connected, and nothing was queued."""
+        """Queues a message until `flush`. Returns False and queues nothing if the peer is not connected."""
         ...
 
     def flush(self) -> None:
@@ -52,9 +52,12 @@ class Transport(Protocol):
         ...
 
     def send_round(self, peer: int, message: ReadRound | ReadRoundReply) -> None:
-        """As `send` and `flush`. It costs less if nothing is queued, and reads are waiting."""
+        """Sends a read round or its reply immediately, because reads are waiting for it.
+
+        This is equivalent to `send` and `flush`, but cheaper if nothing is queued.
+        """
         ...
 
     def queued_bytes(self, peer: int) -> int:
-        """Bytes on the bulk lane to `peer` that the network has not accepted yet. Used for flow control."""
+        """Returns the bulk bytes for `peer` that the network has not accepted yet, for flow control."""
         ...

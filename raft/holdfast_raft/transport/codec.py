@@ -42,15 +42,17 @@ _PLAIN_KINDS: dict[str, type[Any]] = {
     "copy_refused": m.CopyRefused,
     "node_payload": m.NodePayload,
 }
-"""Messages whose fields have the same names in peer.proto. The frequent messages have functions of their own,
-which are faster."""
+"""The messages whose fields have the same names in peer.proto.
+
+The frequent messages have functions of their own, which are faster.
+"""
 
 
 # --- encoding ------------------------------------------------------------------------------
 
 
 def encode(message: PeerMessage) -> bytes:
-    """An envelope with this message."""
+    """Encodes the message as an envelope of its own."""
     if type(message) is m.ReadRound or type(message) is m.ReadRoundReply:
         return round_codec.encode_round(message)
     envelope = pb.Envelope()
@@ -167,7 +169,7 @@ _WRITERS: dict[type, Callable[[pb.Message, Any], None]] = {
 
 
 def decode(data: bytes) -> list[PeerMessage]:
-    """The messages of an envelope, in order.
+    """Decodes the messages of an envelope, in order.
 
     Raises:
         WireError: not an envelope, or it contains a hello or an unknown kind of message.

@@ -29,12 +29,10 @@ log = logging.getLogger(__name__)
 
 
 class Dialer:
-    """See the module docstring."""
-
     def __init__(
         self, rules: HandshakeRules, peer: int, addresses: Mapping[int, str], owner: LinkOwner
     ) -> None:
-        """addresses: HOST:PORT of each peer's peer port; read again at each attempt."""
+        """Keeps `addresses`, the HOST:PORT of each peer's peer port, and rereads it at each attempt."""
         self._rules = rules
         self._peer = peer
         self._addresses = addresses
@@ -76,7 +74,7 @@ class Dialer:
         return f"node {self._peer} at {self._addresses.get(self._peer)}"
 
     async def _connect_once(self) -> tuple[float, bool]:
-        """Returns how many seconds the link was open, and whether an immediate retry is useless."""
+        """Opens a link and waits for its end. Returns its duration, and whether a quick retry is useless."""
         self._epoch = self._rules.next_epoch(self._epoch)
         streams: list[PeerStream] = []
         last = Goodbye(f"node {self._rules.hello.node} gave up the handshake")
@@ -115,7 +113,7 @@ class Dialer:
         return self._owner.open_link(answers[0], streams[0], streams[1])
 
     def _read_answer(self, envelope: bytes, stream: PeerStream) -> Hello:
-        """The peer's hello. Raises RefusedError if a retry is useless, otherwise OSError."""
+        """Returns the peer's hello. A refusal raises RefusedError if it is lasting, or else OSError."""
         answer = decode_greeting(envelope)
         expected = self._rules.hello._replace(node=self._peer, address=self._addresses[self._peer])
         claimed = answer if isinstance(answer, Hello) else expected

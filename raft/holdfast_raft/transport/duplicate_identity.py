@@ -20,15 +20,18 @@ from holdfast_raft.transport.link import Link
 from holdfast_raft.transport.stream import PeerStream, dial, locate
 
 QUERY_EPOCH: Final = (1 << 64) - 1
-"""The epoch of a hello that only asks. No link has it, and older versions refuse it immediately."""
+"""The epoch of a hello that is only a query. No link has it, and older versions refuse it at once."""
 
 IN_FLIGHT_SECONDS: Final = 0.25
-"""When a second process connects, bytes from a dead first one may still arrive for so long."""
+"""How long bytes from a dead process may still arrive after a second process has connected."""
 
 LIVENESS_STEPS: Final = 100
 LIVENESS_STEP_SECONDS: Final = 0.02
-"""A first process without any input for so many steps is frozen or disconnected, because a live one sends
-something every second. Counting steps instead of time excludes stalls of this process."""
+"""The length of one step of the liveness check.
+
+A process that sends nothing for LIVENESS_STEPS is frozen or disconnected, because a live one sends something
+every second. Counting steps instead of time excludes stalls of this process.
+"""
 
 LOOKUP_SECONDS: Final = 6.0
 """How long to wait for a peer's address: the system asks its second name server after 5 s."""
@@ -37,17 +40,20 @@ CONNECT_SECONDS: Final = 1.0
 """Time limit for connecting to a peer. A host that is down does not even refuse."""
 
 OTHER_ANSWERS_SECONDS: Final = 1.0
-"""After the first peer has answered that no other process is known, wait so long for the other peers. Without
-this limit a frozen peer would delay every start. It checks the identity again when this node connects."""
+"""How long to wait for the other peers after the first has replied that it knows no duplicate.
+
+Without this limit a frozen peer would delay every start. That peer checks the identity again when this node
+connects.
+"""
 
 
 def is_same_process(one: Hello, other: Hello) -> bool:
-    """Whether two hellos come from one process. Older versions send no `boot`, but a pid."""
+    """Returns whether two hellos come from one process. Older versions send a pid but no `boot`."""
     return (one.boot, one.pid) == (other.boot, other.pid)
 
 
 async def refusal(link: Link | None, hello: Hello) -> Goodbye | None:
-    """The answer to `hello`, if `link` leads to another live process with the same identity. None: accept it.
+    """Returns a refusal of `hello` if `link` leads to another live process with its identity, or None.
 
     If that process does not answer, its link is ended.
     """
@@ -79,9 +85,9 @@ async def _is_alive(link: Link) -> bool:
 
 
 async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodbye | None:
-    """Asks the peer at `address` for another process with this node's identity, and reports our addresses.
+    """Asks the peer at `address` for another process with our identity, and reports our addresses.
 
-    peer: its id. Returns None if the peer does not answer.
+    `peer` is its node id. Returns None if the peer does not answer.
     """
     stream: PeerStream | None = None
     try:
@@ -109,7 +115,7 @@ async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodby
 async def ask_peers(
     rules: HandshakeRules, addresses: Iterable[str], *, waits_for_all: bool
 ) -> Goodbye | None:
-    """The first answer that names another process with this node's identity. None: no peer knows one."""
+    """Returns the first reply that names another process with this node's identity, if any does."""
     loop = asyncio.get_running_loop()
     tasks = {loop.create_task(ask_peer(rules, address)) for address in addresses}
     waiting, until = set(tasks), None

@@ -25,17 +25,18 @@ class Hello(NamedTuple):
     """The identity of the sending node; see peer.proto.
 
     Attributes:
-        http, version, pid, zone: for people.
-        epoch: number of the connection between these two nodes. It grows with each connection.
-        boot: identifies the process. It grows with each start of the node.
-        address: the address for clients.
-        peer_address: the address for other nodes.
-        met: the incarnation of the receiver, if the sender has met it. Otherwise 0.
-        met_node: the id of that receiver. Another node may answer at its address.
-        cluster_incarnation: 0: not known.
-        program_level: the highest feature level that the sender's program knows.
-        tls, insecure: the sender's TLS mode, and whether it takes plaintext from other machines; for people.
-        admits_strangers: whether other machines can connect to it without a certificate; for people.
+        http, version, pid, zone: Details that are shown to operators.
+        epoch: The number of the connection between these two nodes. It grows with each connection.
+        boot: Identifies the process. It grows with each start of the node.
+        address: The address for clients.
+        peer_address: The address for other nodes.
+        met: The incarnation of the receiver, or 0 if the sender has not met it.
+        met_node: The id of that receiver. Another node may answer at its address.
+        cluster_incarnation: The incarnation of the sender's cluster, or 0 if it is unknown.
+        program_level: The highest feature level that the sender's program knows.
+        tls, insecure: The sender's TLS mode, and whether it accepts plaintext from other machines. Both are
+            for display.
+        admits_strangers: Whether other machines can connect to the sender without a certificate, for display.
     """
 
     cluster_id: str
@@ -60,20 +61,20 @@ class Hello(NamedTuple):
 
 
 class Goodbye(NamedTuple):
-    """Why the sender ends or refuses a connection.
+    """The reason why the sender ends or refuses a connection.
 
     Attributes:
-        why: for people.
-        closing: the sender's process is ending.
-        lasting: a retry cannot succeed until somebody changes the configuration or the data.
-        newest_epoch: the newest epoch that the sender has seen from the receiver, if the offered one was not
-            newer. Otherwise 0.
-        holder: address of another process that uses the receiver's identity and is connected to the sender.
-            Empty: there is none.
-        holder_boot: `Hello.boot` of that process.
-        other_cluster: the sender's address, if the receiver belongs to another cluster of the same name.
-        recovered_as: the incarnation of the sender's cluster, if it was recovered without the receiver.
-        epoch_without: the epoch of a list of members that lacks the receiver, which is of that cluster.
+        why: A human-readable explanation.
+        closing: Whether the sender's process is ending.
+        lasting: Whether a retry will fail until somebody changes the configuration or the data.
+        newest_epoch: The newest epoch that the sender has seen from the receiver, or 0 if the offered epoch
+            was newer.
+        holder: The address of another process, if any, that uses the receiver's identity and is connected to
+            the sender.
+        holder_boot: The `Hello.boot` of that process.
+        other_cluster: The sender's address, if the receiver belongs to another cluster of the same name.
+        recovered_as: The incarnation of the sender's cluster, if it was recovered without the receiver.
+        epoch_without: The epoch of a member list of the receiver's own cluster that lacks the receiver.
     """
 
     why: str
@@ -88,17 +89,17 @@ class Goodbye(NamedTuple):
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """An envelope that contains only a Hello."""
+    """Encodes a Hello as an envelope of its own."""
     return pb.Envelope(hello=pb.Hello(**hello._asdict())).SerializeToString()
 
 
 def encode_goodbye(goodbye: Goodbye) -> bytes:
-    """An envelope that contains only a Goodbye."""
+    """Encodes a Goodbye as an envelope of its own."""
     return pb.Envelope(goodbye=pb.Goodbye(**goodbye._asdict())).SerializeToString()
 
 
 def decode_greeting(data: bytes) -> Hello | Goodbye:
-    """The Hello or Goodbye in an envelope. Raises WireError if it contains anything else."""
+    """Decodes the Hello or Goodbye in an envelope. Raises WireError if it contains anything else."""
     try:
         envelope = pb.Envelope.FromString(data)
     except DecodeError as error:
@@ -111,7 +112,7 @@ def decode_greeting(data: bytes) -> Hello | Goodbye:
 
 
 def goodbye_in(data: bytes) -> Goodbye | None:
-    """The Goodbye in an envelope of an open connection. None: it contains messages.
+    """Returns the Goodbye in an envelope of an open connection, or None if it contains messages.
 
     Every received envelope passes through here, so only the first byte is checked.
     """

@@ -28,18 +28,24 @@ HANDSHAKE_SECONDS = 3.0
 
 BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
-"""The pause between attempts doubles from the minimum to the maximum, and is multiplied by 0.5 to 1. After a
-refusal it is at least the maximum."""
+"""The longest pause between connection attempts.
+
+The pause doubles from the minimum to this maximum, and is multiplied by 0.5 to 1. After a refusal it is at
+least the maximum.
+"""
 
 STEADY_SECONDS = 2.0
-"""After a connection of this duration the next pause is the minimum again."""
+"""How long a connection must last to reset the backoff to its minimum."""
 
 REFUSALS_MAX = 256
 REFUSAL_CHARS_MAX = 300
 """Limits for the refusals that are remembered, because unknown senders can cause many and long ones."""
 
 EPOCH_MAX = 1 << 63
-"""No clock gives such an epoch. If it were accepted, its sender could never connect again."""
+"""The lowest epoch that is refused as out of range.
+
+No clock gives such an epoch. If it were accepted, its sender could never connect again.
+"""
 
 _NO_PEER = "unless it is just joining, it was removed, and can only join again with an empty data directory"
 _OTHER_DISK = "if its data directory was lost, start it with `seeds` and an empty one"
@@ -60,15 +66,15 @@ class KnownNodes(Protocol):
 
     @property
     def cluster_incarnation(self) -> int:
-        """0: not known yet. Says nothing at feature level 0."""
+        """The cluster's incarnation, or 0 if it is not known yet. It is meaningless at feature level 0."""
         ...
 
     def admit(self, node: int, incarnation: int) -> bool:
-        """Whether a node with this incarnation belongs to the cluster."""
+        """Returns whether a node with this incarnation belongs to the cluster."""
         ...
 
     def incarnation_of(self, node: int) -> int:
-        """The incarnation under which this node met the peer. 0: they have not met."""
+        """Returns the incarnation under which this node met the peer, or 0 if they have not met."""
         ...
 
 
@@ -86,9 +92,10 @@ class HandshakeRules:
         resolve: Resolver = unresolved,
         left_out: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """hello: of this node. peers: addresses by node id; may change later.
+        """Creates the rules for the node that `hello` describes.
 
-        met_other_cluster, left_out: see tcp.PeerListener.
+        `peers` maps node ids to addresses, and may change later. `met_other_cluster` and `left_out` are the
+        methods of `tcp.PeerListener`.
         """
         self._met_other_cluster = met_other_cluster
         self._left_out = left_out
@@ -103,7 +110,7 @@ class HandshakeRules:
         self._refusals: dict[str, str] = {}
 
     def greeting(self, epoch: int, peer: int = 0) -> Hello:
-        """The hello to send now. peer: the node that it is meant for."""
+        """Returns the hello to send to `peer` now."""
         return self.hello._replace(
             epoch=epoch,
             met=self._known.incarnation_of(peer),
@@ -115,14 +122,15 @@ class HandshakeRules:
         return self._known.cluster_incarnation if self._known.active_level else 0
 
     def certificate_objection(self, certificate: Certificate | None, hello: Hello) -> str:
-        """Why the certificate does not prove the hello. Ask this first: `objection` stores what it reads.
+        """Returns why the certificate does not prove the hello, or '' if it does.
 
-        certificate None: the stream is plaintext, which this node permits.
+        Call this before `objection`, which stores what it reads. `certificate` is None for a plaintext stream
+        that this node permits.
         """
         return "" if self.tls is None or certificate is None else self.tls.objection(certificate, hello)
 
     def objection(self, hello: Hello) -> str:
-        """Why the sender of this hello is refused. Empty: it is accepted."""
+        """Returns why the sender of this hello is refused, or '' if it is accepted."""
         if hello.cluster_id != self.hello.cluster_id:
             return (
                 f"node {hello.node} is of cluster {hello.cluster_id!r}, not of {self.hello.cluster_id!r}: "
@@ -147,7 +155,7 @@ class HandshakeRules:
         return ""
 
     def proof_of_other_cluster(self, hello: Hello) -> str:
-        """What shows that the sender belongs to another cluster of this name. Empty: nothing."""
+        """Returns the evidence that the sender belongs to another cluster of this name, or ''."""
         own, met = self.hello, self._known.incarnation_of(hello.node)
         if hello.cluster_id != own.cluster_id:
             return ""
@@ -173,7 +181,7 @@ class HandshakeRules:
             self._met_other_cluster(goodbye.other_cluster or address, 0, goodbye.recovered_as * is_peer)
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:
-        """Whether the sender is not a peer, although it has met this very data directory."""
+        """Returns whether the sender has met this very data directory although it is not a peer."""
         is_unknown = hello.cluster_id == self.hello.cluster_id and hello.node not in self._peers
         return is_unknown and hello.met == self.hello.incarnation
 
@@ -187,16 +195,19 @@ class HandshakeRules:
             log.warning("peer.refused %s: %s", peer, why)
 
     def forget_refusal(self, peer: str) -> None:
-        """After a successful handshake: the next refusal is logged again."""
+        """Forgets the last refusal after a successful handshake, so that the next one is logged."""
         self._refusals.pop(peer, None)
 
     def next_epoch(self, last: int) -> int:
-        """An epoch above `last`, and above those of earlier starts of this node."""
+        """Returns an epoch above `last` and above the epochs of this node's earlier starts."""
         return max(last + 1, self._clock.wall_ms() << 20)
 
 
 def _not_admitted(hello: Hello) -> str:
-    """Keep these words: older versions send them without `Goodbye.other_cluster`."""
+    """Returns the message that refuses the sender's incarnation.
+
+    Keep the wording, because older versions send it without `Goodbye.other_cluster`.
+    """
     return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"
 
 
@@ -207,7 +218,10 @@ class Backoff:
         self._ceiling = BACKOFF_SECONDS_MIN
 
     def pause(self, connected_seconds: float, *, refused: bool, jitter: float) -> float:
-        """Seconds to wait after an attempt. connected_seconds: how long its link was open. jitter: 0 to 1."""
+        """Returns the seconds to wait after an attempt whose link lasted `connected_seconds`.
+
+        `jitter` is a random number from 0 to 1.
+        """
         if connected_seconds >= STEADY_SECONDS:
             self._ceiling = BACKOFF_SECONDS_MIN
         seconds = self._ceiling * (0.5 + jitter / 2)

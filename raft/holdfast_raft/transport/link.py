@@ -27,16 +27,15 @@ MESSAGE_BYTES_MAX: Final = 15 << 20
 """Limit for one message. The driver sends appends and snapshots in much smaller parts."""
 
 PACK_BYTES: Final = 512 << 10
-"""Messages are packed into envelopes of about this size, so that handling one never blocks the loop
-for long.
-"""
+"""The approximate size of an envelope, chosen so that handling one never blocks the loop for long."""
 
 MISSED_CHECKS_MAX: Final = 4
-"""After so many liveness checks without any input, a lane is dead or its peer is stopped."""
+"""The number of liveness checks without input after which a lane is dead or its peer is stopped."""
 
 GOODBYE_SECONDS: Final = 0.05
-"""When one lane breaks, wait so long for a goodbye on the other. It shows that the peer's process is
-alive.
+"""How long to wait for a goodbye on the other lane after one lane breaks.
+
+A goodbye shows that the peer's process is alive.
 """
 
 
@@ -82,7 +81,7 @@ class Lane:
         return self._staged_bytes + self.stream.unsent_bytes
 
     def stage(self, encoded: bytes) -> bool:
-        """Keeps a message until the next flush. False: the lane is full."""
+        """Buffers a message until the next flush. Returns False if the lane is full."""
         if not self._staged:  # the network is asked once for each flush
             self._room_bytes = self.bytes_max - self.stream.unsent_bytes
         size = self._staged_bytes + len(encoded)
@@ -110,7 +109,7 @@ class Lane:
         self.stream.write(b"".join(pack))
 
     def check(self) -> bool:
-        """Sends a keepalive on an idle lane. False: there was no input for long."""
+        """Sends a keepalive on an idle lane. Returns False if there has been no input for too long."""
         self.missed_checks += 1
         if not self._was_used:
             self.stream.write(b"")
@@ -124,12 +123,12 @@ class Lane:
 
 
 class Link:
-    """See the module docstring.
+    """The connection to one peer, made of a control lane and a bulk lane.
 
     Attributes:
-        is_open: both lanes work and the link has not ended.
-        envelopes_received: including keepalives.
-        ended: the result is the reason.
+        is_open: Whether both lanes work and the link has not ended.
+        envelopes_received: The number of envelopes received, including keepalives.
+        ended: A future that resolves to the reason why the link ended.
     """
 
     def __init__(
@@ -139,7 +138,7 @@ class Link:
         bulk: tuple[PeerStream, int],
         deliver: Callable[[int, PeerMessage], None],
     ) -> None:
-        """hello: of the peer. control, bulk: each lane's stream and the limit for its queued bytes."""
+        """Creates a link from the peer's `hello` and each lane's stream and queue limit in bytes."""
         self.hello = hello
         self.peer = hello.node
         self.control = Lane(*control)
@@ -176,7 +175,7 @@ class Link:
         self._end(LinkEnd(goodbye.why, by_peer=True), goodbye)
 
     def end(self, why: str, *, closing: bool = False) -> None:
-        """Ends the link from this side. Later calls have no effect. closing: this process is ending."""
+        """Ends the link from this side, unless it has ended. Pass `closing` if this process is exiting."""
         if not self.ended.done():
             self._end(LinkEnd(why, by_peer=False), Goodbye(why, closing))
 
@@ -226,21 +225,21 @@ class LinkOwner(Protocol):
         ...
 
     def link_to(self, peer: int) -> Link | None:
-        """The open link to a peer, whichever side dialled."""
+        """Returns the open link to a peer, whichever side dialled."""
         ...
 
     def peer_located(self, hello: Hello) -> None:
-        """An accepted peer has reported its addresses."""
+        """Records the addresses that an accepted peer has reported."""
         ...
 
     def identity_taken(self, goodbye: Goodbye) -> None:
-        """A peer has reported another process with this node's identity."""
+        """Handles a peer's report of another process with this node's identity."""
         ...
 
     def recovered_without(self, hello: Hello) -> int: ...
     def epoch_without(self, hello: Hello) -> int: ...
     def met_unknown_node(self, hello: Hello) -> None:
-        """A node that is not a peer has met this very data directory."""
+        """Handles a hello from a node that is not a peer but has met this very data directory."""
         ...
 
 

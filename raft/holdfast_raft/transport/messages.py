@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 APPENDS_LEVEL: Final = 5
 """The feature level that a peer's program must know to read `Appends`. Others get each row by itself."""
 ROUNDS_LEVEL: Final = 6
-"""The same for `ReadRound` and its reply. released_rounds.py encodes them for the others."""
+"""The feature level needed to read `ReadRound` and its reply. Older peers use released_rounds.py."""
 
 
 class Append(NamedTuple):
@@ -24,9 +24,10 @@ class Append(NamedTuple):
 
 
 class AppendReply(NamedTuple):
-    """The answer to an Append.
+    """The reply to an Append.
 
-    matched: everything up to `index` is durable at the sender. Otherwise the leader must send from index + 1.
+    If `matched` is true, everything up to `index` is durable at the sender. Otherwise the leader must send
+    from index + 1.
     """
 
     matched: bool
@@ -36,7 +37,7 @@ class AppendReply(NamedTuple):
 class Vote(NamedTuple):
     """Asks for a vote in the message's term.
 
-    transfer: the current leader has asked the sender to take over.
+    `transfer` means that the current leader has asked the sender to take over.
     """
 
     last_index: int
@@ -66,7 +67,7 @@ class PreVoteReply(NamedTuple):
 
 
 class TermNotice(NamedTuple):
-    """The receiver's term is too low. The message's term is the current one."""
+    """Tells the receiver that its term is too low. The message carries the current term."""
 
 
 class TimeoutNow(NamedTuple):
@@ -85,9 +86,11 @@ class SnapshotChunk(NamedTuple):
 
 
 class SnapshotReply(NamedTuple):
-    """The receiver has the chunks up to `number`.
+    """Acknowledges a snapshot's chunks up to `number`.
 
-    installed: the complete snapshot is durable. refused: the leader must restart.
+    Attributes:
+        installed: Whether the complete snapshot is durable.
+        refused: Whether the leader must restart the transfer.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
@@ -97,7 +100,7 @@ class SnapshotReply(NamedTuple):
 
 
 class Hurry(NamedTuple):
-    """A follower is no longer patient: somebody waits for its state."""
+    """Asks the leader for prompt commit indexes, because somebody waits for the follower's state."""
 
 
 class GroupPayload(NamedTuple):
@@ -107,28 +110,30 @@ class GroupPayload(NamedTuple):
 
 
 class ReplicaRetired(NamedTuple):
-    """The group is retired at the sender."""
+    """Reports that the sender has retired its replica of the group."""
 
 
 class MatchNotice(NamedTuple):
-    """From a leader: the receiver has confirmed, in this term, that its log is durable up to `index`."""
+    """Tells a follower that it has confirmed, in this term, that its log is durable up to `index`."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
 
 
 class ReplicaCreated(NamedTuple):
-    """The sender's replica exists now. A replica that waits for a majority of them can count it."""
+    """Reports that the sender's replica now exists, so that it can count towards a majority."""
 
 
 class CopyPull(NamedTuple):
-    """A node that copies the group asks for more data. It need not be a member.
+    """Requests more data for a copy of the group. The sender need not be a member.
 
-    The answer is one of the next three messages.
-    copy: the group that the copy will become, which identifies the copy.
-    number, crc: 0 asks for what follows (index, term): entries, or the first chunk of a snapshot if the log
-    no longer holds them. Otherwise they ask for chunk `number` of the snapshot at (index, term) with this
-    CRC.
-    bytes_max: limit for the entries.
+    The reply is a CopyChunk, CopyEntries or CopyRefused.
+
+    Attributes:
+        copy: The group that the copy will become, which identifies the copy.
+        number, crc: Zeros request what follows (index, term): entries, or the first chunk of a snapshot if
+            the log no longer holds them. Other values request chunk `number` of the snapshot at (index, term)
+            with this CRC.
+        bytes_max: The size limit for the entries.
     """
 
     copy: int
@@ -142,7 +147,7 @@ class CopyPull(NamedTuple):
 class CopyChunk(NamedTuple):
     """Chunk `number` (from 0) of the snapshot at (index, snapshot_term) with this CRC.
 
-    commit_index: the sender's. behind_bytes: about how much is missing up to there.
+    `behind_bytes` estimates how much is missing up to the sender's `commit_index`.
     """
 
     copy: int
@@ -157,9 +162,9 @@ class CopyChunk(NamedTuple):
 
 
 class CopyEntries(NamedTuple):
-    """Committed entries that follow (prev_index, prev_term), as in Append. Empty: there are no new ones.
+    """The committed entries that follow (prev_index, prev_term), as in Append. There may be none.
 
-    has_leader: the sender leads or follows a leader, so its commit index is current.
+    `has_leader` means that the sender leads or follows a leader, so its commit index is current.
     """
 
     copy: int
@@ -172,7 +177,7 @@ class CopyEntries(NamedTuple):
 
 
 class CopyRefused(NamedTuple):
-    """The sender cannot help. Ask another node."""
+    """Refuses a CopyPull. The copy should ask another node."""
 
     copy: int
     why: str
@@ -221,7 +226,7 @@ class Heartbeat(NamedTuple):
 class Heartbeats(NamedTuple):
     """One message to a peer for all groups that the sender leads. Each field of Heartbeat is a column.
 
-    leased: those of the groups that ask for a promise (consensus/reads/leases.py).
+    `leased` lists the groups that ask for a promise (consensus/reads/leases.py).
     """
 
     sent_at_ns: int
@@ -235,10 +240,12 @@ class Heartbeats(NamedTuple):
 
 
 class HeartbeatReplies(NamedTuple):
-    """The answer to Heartbeats.
+    """The reply to Heartbeats. peer.proto describes all fields.
 
-    accepted: groups that follow the leader. others: (group, higher term), or term 0 if there is no such
-    replica. promise_ms: for the accepted groups that have asked for it. The others: see peer.proto.
+    Attributes:
+        accepted: The groups that follow the leader.
+        others: The other groups with their higher term, or with term 0 if there is no such replica.
+        promise_ms: The length of the promise to the accepted groups that asked for one.
     """
 
     echo_ns: int
@@ -280,13 +287,13 @@ class AppendsReply(NamedTuple):
 def append_of(
     group: int, term: int, prev_index: int, prev_term: int, commit_index: int, commands: list[bytes]
 ) -> RaftMessage:
-    """What a row of Appends means."""
+    """Returns the Append message that is equivalent to a row of Appends."""
     entries = tuple([(term, command) for command in commands])
     return RaftMessage(group, term, Append(prev_index, prev_term, commit_index, entries))
 
 
 def append_reply_of(group: int, term: int, index: int) -> RaftMessage:
-    """What a row of AppendsReply means."""
+    """Returns the AppendReply message that is equivalent to a row of AppendsReply."""
     return RaftMessage(group, term, AppendReply(matched=True, index=index))
 
 
@@ -312,12 +319,13 @@ class ReadRound(NamedTuple):
 
 
 class ReadRoundReply(NamedTuple):
-    """The answer to some or all rows of a ReadRound.
+    """The reply to some or all rows of a ReadRound.
 
     Attributes:
-        confirmed: the led groups in which the sender has the term of the row.
-        others: for the other led groups, rows of group and term. Term 0: there is no such replica.
-        indexes: for followed groups, rows of group, term and commit index. Index 0: the sender does not lead.
+        confirmed: The led groups in which the sender has the requested term.
+        others: Rows of group and term for the other led groups. The term is 0 if there is no such replica.
+        indexes: Rows of group, term and commit index for followed groups. The index is 0 if the sender does
+            not lead.
     """
 
     nonce: int

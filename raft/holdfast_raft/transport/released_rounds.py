@@ -1,4 +1,4 @@
-"""Read rounds in the messages that programs below feature level 6 know.
+"""Converts read rounds to and from the messages that programs below feature level 6 know.
 
 There, the rows of a leader are a Confirm, and each row of a follower is an IndexRequest of its own. The
 replies arrive one by one, as parts of the reply to a round. A nonce is the counter of a Confirm, with the id
@@ -16,7 +16,7 @@ _COUNTER_END: Final = 1 << 64
 
 
 def encode_released(message: ReadRound | ReadRoundReply) -> bytes:
-    """An envelope with the messages that mean the same."""
+    """Encodes a round or its reply as an envelope of the equivalent older messages."""
     envelope = pb.Envelope()
     add = envelope.messages.add
     boot, counter = divmod(message.nonce, _COUNTER_END)
@@ -69,4 +69,4 @@ READERS: Final = {
     "index_request": _read_index_request,
     "index_reply": _read_index_reply,
 }
-"""By the kind of a message."""
+"""The decoders of the older messages, by message kind."""

@@ -17,7 +17,7 @@ from holdfast_raft.v1 import peer_pb2 as pb
 
 NUMBER_BYTES: Final = 8
 HEAD_BYTES: Final = 5
-"""What precedes the numbers in an envelope with one small round."""
+"""The size of the header before the numbers in an envelope with one small round."""
 _SMALL_NUMBERS_MAX: Final = 15  # with more, the lengths in the head take two bytes
 _new = tuple.__new__  # makes a named tuple in half the time of its constructor
 
@@ -36,7 +36,7 @@ def _packer(field: str, count: int) -> Callable[..., bytes]:
 
 
 def encode_round(message: ReadRound | ReadRoundReply) -> bytes:
-    """An envelope with this message."""
+    """Encodes a round or its reply as an envelope of its own."""
     if isinstance(message, ReadRound):
         nonce, led, followed = message
         return _packer("read_round", 2 + len(led) + len(followed))(nonce, len(led), *led, *followed)
@@ -46,7 +46,7 @@ def encode_round(message: ReadRound | ReadRoundReply) -> bytes:
 
 
 def read_round(data: bytes) -> ReadRound:
-    """Raises WireError."""
+    """Decodes a ReadRound. Raises WireError if it is malformed."""
     try:
         nonce, count, *rows = struct.unpack(f"<{len(data) // NUMBER_BYTES}Q", data)
     except (struct.error, ValueError):
@@ -57,7 +57,7 @@ def read_round(data: bytes) -> ReadRound:
 
 
 def read_reply(data: bytes) -> ReadRoundReply:
-    """Raises WireError."""
+    """Decodes a ReadRoundReply. Raises WireError if it is malformed."""
     try:
         nonce, confirmed, others, *rows = struct.unpack(f"<{len(data) // NUMBER_BYTES}Q", data)
     except (struct.error, ValueError):
@@ -72,11 +72,11 @@ READERS: Final[dict[str, Callable[[bytes], ReadRound | ReadRoundReply]]] = {
     "read_round": read_round,
     "read_round_reply": read_reply,
 }
-"""By the field of the message."""
+"""The decoders of rounds and replies, by protobuf field name."""
 
 SMALL_READERS: Final = {
     (_head(field, count), HEAD_BYTES + count * NUMBER_BYTES): reader
     for field, reader in READERS.items()
     for count in range(1, _SMALL_NUMBERS_MAX + 1)
 }
-"""For an envelope that has one small round and nothing else, by its head and its size."""
+"""The decoders of envelopes that hold only one small round, by header and size."""

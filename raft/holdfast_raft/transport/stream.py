@@ -44,12 +44,13 @@ _PREAMBLE_BYTES: Final = 24
 _LENGTH: Final = struct.Struct(">I")
 _HEADER_BYTES: Final = _LENGTH.size
 TURN_BYTES: Final = 256 << 10
-"""Limit for the input from one connection in one pass of the loop. libuv reads as long as there is input, so
-a snapshot would delay the heartbeats on other connections.
+"""The limit on the input from one connection in one pass of the loop.
+
+libuv reads as long as there is input, so a snapshot would delay the heartbeats on other connections.
 """
 
 SMALL_INPUT_BYTES: Final = 8 << 10
-"""A read of less has emptied the socket, so it is not counted."""
+"""The size below which a read has emptied the socket, and so does not count towards TURN_BYTES."""
 
 LINGER_BYTES: Final = 64 << 10
 """If more unsent bytes than this remain at the end of a connection, they are dropped."""
@@ -68,11 +69,11 @@ _TLS_REFUSED: Final = (
 
 
 class PeerStream(asyncio.Protocol):
-    """See the module docstring. Created by the dialler with `lane`, or by a listening server with `accepted`.
+    """A TCP connection to a peer that carries length-prefixed envelopes.
 
     Attributes:
-        lane: "control" or "bulk". For an accepted stream, known after the first envelope.
-        lost: done when the connection has ended. The result is the error, or None if the peer closed it.
+        lane: "control" or "bulk". An accepted stream learns it with the first envelope.
+        lost: A future that resolves when the connection ends, to the error or to None if the peer closed it.
     """
 
     def __init__(
@@ -82,7 +83,7 @@ class PeerStream(asyncio.Protocol):
         tls: PeerTls | None = None,
         host: str = "",
     ) -> None:
-        """lane, host: for a stream that this node dials. accepted: called with each one that a peer dials."""
+        """Creates an outgoing stream from `lane` and `host`, or an incoming one that calls `accepted`."""
         self._tls = tls
         self._host = host
         self._session: TlsSession | None = None
@@ -97,7 +98,7 @@ class PeerStream(asyncio.Protocol):
         self._buffer = bytearray()
         self._input_bytes = 0  # in this pass of the loop
         self._is_paused = False  # reading is paused until the next pass
-        self._ignores_input = False  # input is ignored
+        self._ignores_input = False
         self._is_closed = False
         self._transport: asyncio.Transport
 
@@ -112,13 +113,13 @@ class PeerStream(asyncio.Protocol):
 
     @cached_property
     def certificate(self) -> Certificate | None:
-        """The verified certificate of the other side, after its first envelope. None: plaintext."""
+        """The other side's verified certificate after its first envelope, or None for plaintext."""
         chain = self._session and self._session.chain
         return self._tls.read(chain) if self._tls and chain else None
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that the kernel has not accepted yet. 0 if the connection is closing."""
+        """The bytes that the kernel has not accepted yet, or 0 if the connection is closing."""
         return 0 if self._transport.is_closing() else self._transport.get_write_buffer_size()
 
     # ---- for the owner ----
@@ -262,7 +263,7 @@ class PeerStream(asyncio.Protocol):
             del buffer[:at]
 
     def _fail(self, error: WireError) -> None:
-        """Reads no more. The owner closes the stream."""
+        """Stops reading and reports the error. The owner closes the stream."""
         self._ignores_input = True
         if not self._first_envelope.done():
             self._fail_first_envelope(error)
@@ -270,7 +271,7 @@ class PeerStream(asyncio.Protocol):
             self.lost.set_result(error)
 
     def _read_preamble(self) -> bool:
-        """Reads the first 24 bytes. False: some are still missing. Raises WireError if they are wrong."""
+        """Reads the first 24 bytes. Returns False if some are missing, and raises WireError if wrong."""
         found = bytes(self._buffer[:_PREAMBLE_BYTES])
         if not any(preamble.startswith(found) for preamble in _LANES):
             raise WireError(f"not a holdfast peer: the connection began with {found!r}")
@@ -298,12 +299,12 @@ Resolver = Callable[[str], Awaitable[Sequence[str]]]
 
 
 async def unresolved(host: str) -> Sequence[str]:
-    """The Resolver that leaves the lookup to the event loop, within the time limit for connecting."""
+    """Returns the host unchanged, so that the event loop resolves it within the connect timeout."""
     return (host,)
 
 
 async def locate(address: str, resolve: Resolver) -> list[str]:
-    """The IP addresses for HOST:PORT. Their order is random, so a silent one does not spoil every attempt."""
+    """Resolves HOST:PORT to IP addresses, shuffled so that a silent one does not spoil every attempt."""
     ips = await resolve(address.rpartition(":")[0].strip("[]"))
     return random.sample(ips, len(ips))
 

@@ -49,7 +49,7 @@ BULK_BYTES_MAX = 64 << 20
 """Limit for the queue of a bulk lane. Flow control checks `queued_bytes` and stays far below."""
 
 ASK_SECONDS = 1.0
-"""How often to contact a peer that should dial this node but does not. It may have an old address of it."""
+"""How often to contact a peer that should dial this node but may have an outdated address for it."""
 ASK_FORMER_EVERY = 5
 
 CHECK_SECONDS = 1.0
@@ -57,37 +57,37 @@ CHECK_SECONDS = 1.0
 
 
 class PeerListener(Protocol):
-    """The node, as the transport reports to it about peers."""
+    """The callbacks through which the transport tells the node about its peers."""
 
     def peer_moved(self, node: int, address: str, peer_address: str) -> None:
-        """A peer has reported its addresses for clients and for nodes. They may be the known ones."""
+        """Records a peer's addresses for clients and for nodes, which may be unchanged."""
         ...
 
     def identity_taken(self, why: str) -> None:
-        """Another process keeps this node's identity. This process must end."""
+        """Handles the loss of this node's identity to another process. This process must end."""
         ...
 
     def met_unknown_node(self, node: int, address: str) -> None:
-        """A node that is not a peer has met this very data directory."""
+        """Handles a hello from a node that is not a peer but has met this very data directory."""
         ...
 
     def recovered_without(self, node: int) -> int:
-        """The cluster's incarnation, if a recovery has given up that node. Otherwise 0."""
+        """Returns the cluster's incarnation if a recovery has given up that node, or else 0."""
         ...
 
     def epoch_without(self, hello: Hello) -> int:
-        """For the refusal of this hello: see `Goodbye`."""
+        """Returns the epoch of a member list that lacks the sender, for `Goodbye.epoch_without`."""
         ...
 
     def left_out(self, epoch: int) -> None:
-        """A peer has refused this node, because the members of this epoch lack it."""
+        """Handles a peer's refusal of this node, which the member list of `epoch` lacks."""
         ...
 
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
-        """A node of another cluster of this name was refused, or has refused this one.
+        """Handles a refusal between this node and a node of another cluster with the same name.
 
-        It recurs about every second. boot: `Hello.boot` of that node; 0: not known.
-        recovered_as: see `Goodbye`.
+        The call recurs about every second. `boot` is that node's `Hello.boot`, or 0 if it is unknown.
+        `recovered_as` is the field of `Goodbye`.
         """
         ...
 
@@ -108,18 +108,18 @@ class TcpTransport:
         control_bytes_max: int = CONTROL_BYTES_MAX,
         bulk_bytes_max: int = BULK_BYTES_MAX,
     ) -> None:
-        """Opens no connection yet: see `set_peers` and `start`.
+        """Creates the transport without opening any connection; see `set_peers` and `start`.
 
         Args:
-            hello: the identity of this node.
-            known_nodes: decides whether a peer's incarnation belongs to the cluster.
-            listener: receives news about peers, from `listen` or `start` on.
-            loop: the event loop for all connections.
-            clock: its wall clock determines the epochs.
-            tls: this node's certificates; None: plaintext.
-            resolve: looks up the host names of peers.
-            control_bytes_max: limit for the queue of a control lane.
-            bulk_bytes_max: limit for the queue of a bulk lane.
+            hello: The identity of this node.
+            known_nodes: Decides whether a peer's incarnation belongs to the cluster.
+            listener: Receives news about peers, from `listen` or `start` on.
+            loop: The event loop for all connections.
+            clock: The clock whose wall time determines the epochs.
+            tls: This node's certificates, or None for plaintext.
+            resolve: Looks up the host names of peers.
+            control_bytes_max: The limit for the queue of a control lane.
+            bulk_bytes_max: The limit for the queue of a bulk lane.
         """
         self._hello = hello
         self._listener = listener
@@ -143,7 +143,7 @@ class TcpTransport:
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}
         self._hellos: dict[int, Hello] = {}  # the last one of each peer
-        self._certificates: dict[int, Certificate | None] = {}  # that came with those
+        self._certificates: dict[int, Certificate | None] = {}  # the certificate of each last hello
         self._staged: dict[Lane, None] = {}  # lanes with messages for the next flush
         self._last_encoded: tuple[PeerMessage | None, bytes] = (None, b"")
         self._dialers: dict[int, tuple[Dialer, asyncio.Task[None]]] = {}
@@ -182,7 +182,7 @@ class TcpTransport:
         lane = link.bulk if bulk else link.control
         if not lane.stage(encoded):
             link.is_open = False
-            # Later, because the receiver is in the middle of its turn.
+            # The link is ended later, because the receiver is in the middle of its turn.
             name = "bulk" if bulk else "control"
             self._loop.call_soon(self._end, link, f"{lane.queued_bytes} bytes wait on the {name} lane")
             return False
@@ -210,11 +210,11 @@ class TcpTransport:
     # --- for the node -------------------------------------------------------------------------------
 
     def last_hello(self, peer: int) -> Hello | None:
-        """The peer's last hello. None: it has not connected since this process started."""
+        """Returns the peer's last hello, or None if it has not connected since this process started."""
         return self._hellos.get(peer)
 
     def last_certificate(self, peer: int) -> Certificate | None:
-        """What has proved `last_hello`. None: there is none, or it came in plaintext."""
+        """Returns the certificate that proved `last_hello`, or None if there was no hello or no TLS."""
         return self._certificates.get(peer)
 
     def check_certificates(self) -> None:
@@ -226,7 +226,10 @@ class TcpTransport:
                 del self._hellos[peer], self._certificates[peer]
 
     async def listen(self, host: str, port: int) -> int:
-        """Accepts peers with lower ids. Returns the port (0: the kernel chooses one). Raises OSError."""
+        """Starts to accept peers with lower ids, and returns the port.
+
+        For port 0 the kernel chooses one. Raises OSError if the node cannot listen.
+        """
         return await self._acceptor.listen(host, port)
 
     def start(self) -> None:
@@ -241,8 +244,9 @@ class TcpTransport:
     async def find_other_process(self, *, waits_for_all: bool = False) -> str:
         """Asks all peers for another process with this node's identity. Returns a description, or ''.
 
-        Call it before `listen`, so that a second process sends no messages. waits_for_all: also for slow
-        peers, because any one may know that this node's id is taken (`PeerListener.met_other_cluster`).
+        Call it before `listen`, so that a second process sends no messages. With `waits_for_all` it also
+        waits for slow peers, because any one may know that this node's id is taken
+        (`PeerListener.met_other_cluster`).
         """
         holder = await duplicate_identity.ask_peers(
             self._rules, self._peers.values(), waits_for_all=waits_for_all
@@ -372,7 +376,7 @@ class TcpTransport:
             self._listener.peer_moved(hello.node, hello.address, hello.peer_address)
 
     def _reported_address(self, peer: int) -> str:
-        """The peer address that a connected peer has reported. '': it is not connected."""
+        """Returns the peer address that a peer has reported, or '' if it is not connected."""
         return self._hellos[peer].peer_address if self.is_connected(peer) else ""
 
     def _dial(self, peer: int) -> None:

@@ -19,16 +19,18 @@ HANDSHAKE_BYTE: Final = b"\x16"
 RECORD_BYTES: Final = 16 << 10
 
 Certificate = Any
-"""What `PeerTls.read` makes of a chain. The transport only keeps it."""
+"""The result of `PeerTls.read` for a chain. It is opaque to the transport."""
 
 
 class Chain(NamedTuple):
-    """What a handshake has verified.
+    """The certificate chain that a handshake has verified.
 
     Attributes:
-        decoded: the certificate of the other side, as `ssl.SSLSocket.getpeercert` returns it.
-        encoded: it and its CAs, in DER. A resumed session has no CAs. Empty: it has shown no certificate.
-        is_tls_1_2: the session can then be resumed by its id, even if tickets are disabled.
+        decoded: The other side's certificate, as `ssl.SSLSocket.getpeercert` returns it.
+        encoded: That certificate and its CAs in DER, or empty if none was presented. A resumed session has no
+            CAs.
+        is_tls_1_2: Whether the session uses TLS 1.2, and so can be resumed by its id even if tickets are
+            disabled.
     """
 
     decoded: Mapping[str, Any]
@@ -37,28 +39,28 @@ class Chain(NamedTuple):
 
 
 class PeerTls(Protocol):
-    """The certificates of this node, and its rules for those of others."""
+    """This node's certificates, and its rules for the certificates of its peers."""
 
     @property
     def accepts_plaintext(self) -> bool: ...
     def accepting_context(self) -> ssl.SSLContext:
-        """The present context for a peer that dials. It requires a certificate."""
+        """Returns the current context for incoming connections, which requires a peer certificate."""
         ...
 
     def dialling_context(self) -> ssl.SSLContext | None:
-        """The present context to dial with. None: dial in plaintext."""
+        """Returns the current context for outgoing connections, or None to dial in plaintext."""
         ...
 
     def read(self, chain: Chain) -> Certificate:
-        """Called once for each stream."""
+        """Converts a verified chain to a certificate. This is called once for each stream."""
         ...
 
     def objection(self, certificate: Certificate, hello: Hello) -> str:
-        """Why a certificate is not that of the node in the hello, at present. Empty: it is."""
+        """Returns why the certificate does not currently identify the hello's node, or '' if it does."""
         ...
 
     def explain(self, problem: ssl.SSLError) -> str:
-        """Cause and remedy of a failure."""
+        """Returns the cause and the remedy of a TLS error."""
         ...
 
 
@@ -68,14 +70,14 @@ class TlsSession:
     def __init__(
         self, context: ssl.SSLContext, send: Callable[[bytes], None], host: str | None = None
     ) -> None:
-        """host: what the certificate of the dialled node must name. None: this side accepts."""
+        """Starts a client session that expects a certificate for `host`, or a server session if None."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, host is None, host)
         self._send = send
         self._waiting: list[bytes] = []
         self._is_open = False
         self.chain: Chain | None = None
-        """Of the other side, once the handshake has verified it."""
+        """The other side's certificate chain, once the handshake has verified it."""
 
     def write(self, data: bytes) -> None:
         """Encrypts and sends."""
@@ -93,7 +95,7 @@ class TlsSession:
             self._send(self._outgoing.read())
 
     def receive(self, data: bytes, plain: bytearray) -> None:
-        """Adds what the bytes decrypt to to `plain`, and continues the handshake.
+        """Continues the handshake, and appends the decrypted bytes to `plain`.
 
         Raises ssl.SSLError. After its subclass SSLZeroReturnError, only the input has ended.
         """

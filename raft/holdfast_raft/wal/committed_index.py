@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 PATH = "committed"
 _HEADER = struct.Struct("<8s16s")  # magic, WAL id
 _MAGIC = b"HFKNOWN\x01"  # the last byte is the version of the format
-_SLOT = struct.Struct("<QQQQ")  # group, index, term, time of completeness (wall clock in ms; 0: not known)
+_SLOT = struct.Struct("<QQQQ")  # group, index, term, time of completeness (wall clock in ms, or 0)
 _CRC = struct.Struct("<I")
 _USED_BYTES = _SLOT.size + _CRC.size
 _SLOT_BYTES = 64
@@ -47,12 +47,10 @@ _SLOTS_AT_FIRST = 63
 
 
 class CommittedEntry(NamedTuple):
-    """One applied entry of a group.
+    """The position of an applied entry of a group.
 
     Attributes:
-        index: index of the entry.
-        term: term of the entry.
-        complete_at_ms: wall clock time at which the state contained all acknowledged writes. 0: not known.
+        complete_at_ms: The wall time at which the state had all acknowledged writes, or 0 if it is unknown.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
@@ -61,10 +59,10 @@ class CommittedEntry(NamedTuple):
 
 
 class CommittedIndexes:
-    """See the module docstring. Call all methods on the loop thread."""
+    """The stored commit index of each group. Call all methods on the loop thread."""
 
     def __init__(self, file: File | None = None, wal_id: bytes = b"", data: bytes = b"") -> None:
-        """Use `open`. Without a file, nothing survives this process."""
+        """Parses the file's `data`; callers use `open`. Without a file, nothing survives this process."""
         self._file = file
         self._seed = crc32(wal_id)  # the checksum includes the WAL id, so a slot of another WAL is invalid
         self._slots: dict[int, int] = {}  # group -> offset
@@ -73,8 +71,8 @@ class CommittedIndexes:
         self._notes: dict[int, tuple[int, int, int]] = {}
         self._unsynced = False
         self._is_busy = self._has_failed = False
-        self.unwritten: set[int] = set()  # groups
-        self._image = bytearray(data)  # of the file
+        self.unwritten: set[int] = set()  # the groups whose entry has changed since the last write
+        self._image = bytearray(data)  # a copy of the file's contents
         for offset in range(_SLOT_BYTES, len(data) - _USED_BYTES + 1, _SLOT_BYTES):
             self._read_slot(offset, data)
 
@@ -91,8 +89,9 @@ class CommittedIndexes:
 
     @classmethod
     def open(cls, disk: Disk, wal_id: bytes) -> CommittedIndexes:
-        """Reads the values of the last process. There are none if the file is of another WAL or the disk
-        fails. Blocks.
+        """Opens or creates the file, and reads the previous process's values. This blocks.
+
+        There are no values if the file belongs to another WAL or the disk fails.
         """
         header = _HEADER.pack(_MAGIC, wal_id)
         try:
@@ -113,7 +112,7 @@ class CommittedIndexes:
 
     @classmethod
     def read(cls, disk: Disk, wal_id: bytes) -> dict[int, CommittedEntry]:
-        """The values that `open` would find, by group. Changes nothing. Blocks."""
+        """Returns the values that `open` would find, by group. It blocks, and changes nothing."""
         try:
             with closing(disk.open(PATH)) as file:
                 data = file.read_at(0, file.size())
@@ -126,11 +125,11 @@ class CommittedIndexes:
         return f"<Committed of {len(self._notes)} groups{'' if self._file else ', not kept'}>"
 
     def get(self, group: int) -> CommittedEntry | None:
-        """The latest entry stored for the group. After `open`, the one of the last process."""
+        """Returns the group's latest recorded entry, which after `open` is the previous process's."""
         return CommittedEntry(*self._notes[group]) if group in self._notes else None
 
     def entries(self) -> dict[int, CommittedEntry]:
-        """What `get` returns, for all groups."""
+        """Returns the latest recorded entry of every group."""
         return {group: CommittedEntry(*note) for group, note in self._notes.items()}
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
@@ -145,7 +144,10 @@ class CommittedIndexes:
             job()
 
     def write_job(self) -> Job | None:
-        """A job for any thread that writes the recorded entries of all groups in one call. It never fails."""
+        """Returns a job that writes all recorded entries in one call, or None if none can be written.
+
+        The job may run on any thread, and never fails.
+        """
         if self._is_busy:
             return None
         groups, self.unwritten = self.unwritten, set()
@@ -192,7 +194,7 @@ class CommittedIndexes:
         on_file_thread(job, self._saved)
 
     def _saved(self, error: BaseException | None) -> None:
-        """After a failed sync the file is unreliable, so it is not used any more."""
+        """Finishes a save. After a failed sync the file is unreliable, so it is no longer used."""
         self._is_busy = False
         if error is not None:
             logger.warning("the committed indexes are not stored for the next start any more: %s", error)
@@ -206,7 +208,10 @@ class CommittedIndexes:
 
 
 def _write(file: File, image: bytearray, start: int, end: int) -> None:
-    """Takes the bytes only now, so that a job which has waited does not undo one of the other thread."""
+    """Writes a range of the image to the file.
+
+    The bytes are copied only now, so that a job which has waited does not undo the other thread's write.
+    """
     try:
         file.write_at(start, (bytes(image[start:end]),))
     except OSError as problem:  # on a full disk the older values remain, and are still true

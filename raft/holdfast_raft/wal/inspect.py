@@ -47,7 +47,7 @@ Fields = Mapping[str, object]
 
 
 class Line(NamedTuple):
-    """One record, mark or header in a segment. lsn: 0 for headers, marks and unreadable bytes."""
+    """One record, mark or header in a segment. `lsn` is 0 for headers, marks and unreadable bytes."""
 
     segment: str
     offset: int
@@ -59,15 +59,14 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class WalCheck:
-    """Whether a node could start with this WAL, and what it would find.
+    """The result of checking whether a node could start with a WAL.
 
     Attributes:
-        damage: the error that `Wal.open` would raise. Empty: none.
-        segments, records, groups: how many are valid.
-        last_lsn: LSN of the last readable record.
-        synced_to: LSN of the highest mark. A node refuses to start if anything up to it is damaged.
-        torn: where unreadable bytes follow the last record. The next start removes them. Empty: there are
-            none.
+        damage: The error that `Wal.open` would raise, if any.
+        segments, records, groups: The number of valid segments, records and groups.
+        last_lsn: The LSN of the last readable record.
+        synced_to: The LSN of the highest mark. A node refuses to start if anything up to it is damaged.
+        torn: Where unreadable bytes follow the last record, if they do. The next start removes them.
     """
 
     damage: str = ""
@@ -108,13 +107,13 @@ def dump(disk: Disk, folder: str = FOLDER) -> Iterator[Line]:
 
 
 def first_wal_id(disk: Disk) -> bytes:
-    """The id in the oldest valid header. Empty: there is none."""
+    """Returns the WAL id in the oldest valid header, or b'' if there is none."""
     headers = (line for line in dump(disk) if line.kind == "header")
     return next((bytes.fromhex(str(header.fields["wal_id"])) for header in headers), b"")
 
 
 def verify(disk: Disk, folder: str = FOLDER, check: Callable[[Replay], None] = lambda _: None) -> WalCheck:
-    """Reads the whole WAL in the same way as a start. check: as in `Wal.open`; may raise LogShortened."""
+    """Reads the whole WAL as a starting node would. `check` sees the replay and may raise LogShortened."""
     damage = ""
     for _ in range(_ATTEMPTS_MAX):
         try:
@@ -163,7 +162,7 @@ def _fields(record: Record) -> Fields:
 
 
 def _entry_fields(record: Record) -> Fields:
-    """Includes the CRC-32 of the content, to compare the logs of two nodes."""
+    """Returns an entry's fields, with the CRC-32 of its content for comparing the logs of two nodes."""
     crc = crc32(record.body)
     return {"index": record.index, "term": record.term, "bytes": len(record.body), "crc": crc}
 

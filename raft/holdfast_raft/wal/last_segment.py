@@ -49,7 +49,7 @@ class SegmentEnd(NamedTuple):
 
 
 def make_end_durable(disk: Disk, folder: str, last: SegmentFile, marked: int) -> SegmentEnd:
-    """Makes the last segment durable up to its end. marked: LSN of the highest mark. Raises OSError."""
+    """Makes the last segment durable beyond `marked`, the highest mark's LSN. May raise OSError."""
     assert last.header is not None, "the last segment of a chain has a header"
     data = read_segment_bytes(disk, folder, last.id)
     scan = SegmentScan(data, last.header)

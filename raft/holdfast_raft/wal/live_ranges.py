@@ -54,7 +54,7 @@ class LiveRange:
         return f"<LiveRange {self.first}..{self.last} in {self.segment.id}, {self.bytes} bytes>"
 
     def trim(self, first: int, last: int, lsn: int) -> None:
-        """Removes the entries outside first..last. lsn: the record that made them obsolete."""
+        """Removes the entries outside first..last, which the record at `lsn` has made obsolete."""
         before, after = self.last - self.first + 1, last - first + 1
         if after < before:
             self.bytes = self.bytes * after // before
@@ -112,7 +112,7 @@ class GroupLog:
         return next((live for live in self.ranges if live.segment is segment), None)
 
     def move_first(self, live: LiveRange, segment: Segment, size: int, lsn: int) -> None:
-        """Notes that the first entry of a range was copied to `segment` by the record `lsn`."""
+        """Records that the first entry of a range was copied to `segment` by the record at `lsn`."""
         at = self.ranges.index(live)
         index = live.first
         target = self.ranges[at - 1] if at else None

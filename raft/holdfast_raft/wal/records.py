@@ -77,15 +77,17 @@ class LogShortened(Exception):
 
 
 class Created(NamedTuple):
-    """A creation record: this node has a replica of the group.
-
-    base_index, base_term: position of the replica's first state. The log of a replica that was a copy can
-    begin earlier.
-    snapshot_crc: SnapshotInfo.crc of the snapshot that it starts from. 0: it starts empty.
-    about: opaque data of the owner, at most ABOUT_BYTES_MAX.
+    """A creation record, which states that this node has a replica of the group.
 
     If the group continues the state of another group, the record is also a vote. The first term is the base
     term + 1, and every member votes for the first member in it (docs/decisions/0006).
+
+    Attributes:
+        base_index, base_term: The position of the replica's first state. The log of a replica that was a copy
+            can begin earlier.
+        snapshot_crc: The `SnapshotInfo.crc` of the snapshot that the replica starts from, or 0 if it starts
+            empty.
+        about: The owner's opaque data, at most ABOUT_BYTES_MAX.
     """
 
     group: int
@@ -107,11 +109,11 @@ class Created(NamedTuple):
 
     @property
     def first_vote(self) -> int | None:
-        """The vote in that first term."""
+        """The node for which every member votes in the first term, or None if the group starts empty."""
         return self.members[0] if self.inherits_state else None
 
     def body(self) -> bytes:
-        """The body of the record. Raises ValueError if `about` is too long."""
+        """Encodes the body of the record. Raises ValueError if `about` is too long."""
         if len(self.about) > ABOUT_BYTES_MAX:
             raise ValueError(f"`about` has {len(self.about)} bytes, the limit is {ABOUT_BYTES_MAX}")
         count = len(self.members)
@@ -120,10 +122,10 @@ class Created(NamedTuple):
 
 
 class Header(NamedTuple):
-    """The first bytes of a segment.
+    """The header at the start of a segment.
 
-    previous_end: records of earlier segments are valid up to this LSN. They were synced before this header
-    was written; records above it are ignored.
+    Records of earlier segments are valid up to the LSN `previous_end`. They were synced before this header
+    was written, and records above it are ignored.
     """
 
     wal_id: bytes
@@ -155,7 +157,8 @@ class GroupState:
 
     The writer and the replay both change it with these methods, so they always agree.
 
-    copying: the source group, while this log belongs to a copy. None: it belongs to a replica, or is retired.
+    Attributes:
+        copying: The source group while this log belongs to a copy, or None for a replica or a retired group.
     """
 
     __slots__ = ("base_index", "base_term", "copying", "created", "last", "retired", "term", "vote")
@@ -172,7 +175,7 @@ class GroupState:
 
     @property
     def is_replica(self) -> bool:
-        """Whether the log is that of a replica: not of a copy, and not retired."""
+        """Whether the log belongs to a replica, as opposed to a copy or a retired group."""
         return self.created is not None and not self.retired
 
     @property
@@ -193,7 +196,7 @@ class GroupState:
         self.term, self.vote = created.first_term, created.first_vote
 
     def set_hard_state(self, term: int, vote: int | None) -> None:
-        """Raises ValueError if the term decreases, or if the vote of the current term changes."""
+        """Sets term and vote. Raises ValueError if the term decreases or the current term's vote changes."""
         if term < self.term or (term == self.term and self.vote is not None and vote != self.vote):
             raise ValueError(
                 f"the hard state goes back: term {self.term} vote {self.vote} -> term {term} vote {vote}"
@@ -217,7 +220,7 @@ class GroupState:
         self.last = self.base_index
 
     def body(self) -> bytes:
-        """The body of a STATE record. The base index and term are in the record's head."""
+        """Encodes the body of a STATE record. The base index and term are in the record's head."""
         flags = _RETIRED * self.retired | _HAS_CREATED * (self.created is not None)
         flags |= _COPYING * (self.copying is not None)
         vote = -1 if self.vote is None else self.vote
@@ -228,7 +231,7 @@ class GroupState:
 
 
 def header_bytes(header: Header) -> bytes:
-    """The header with its CRC, which starts the CRC chain of the segment."""
+    """Encodes the header with its CRC, which starts the segment's CRC chain."""
     fields = _HEADER.pack(
         MAGIC, header.wal_id, header.segment, header.previous, header.previous_end, header.first_lsn
     )
@@ -236,7 +239,7 @@ def header_bytes(header: Header) -> bytes:
 
 
 def parse_header(data: bytes) -> Header | None:
-    """Parses the header of a segment. None: it is not valid."""
+    """Parses the header of a segment. Returns None if it is invalid."""
     if len(data) < HEADER_BYTES or CRC.unpack_from(data, _HEADER.size)[0] != crc32(data[: _HEADER.size]):
         return None
     magic, wal_id, segment, previous, previous_end, first_lsn = _HEADER.unpack_from(data)
@@ -250,7 +253,7 @@ def mark_bytes(wal_id: bytes, segment: int, offset: int, synced_to: int) -> byte
 
 
 def mark_at(data: bytes, offset: int, wal_id: bytes, segment: int) -> int | None:
-    """The LSN in the mark at `offset`. None: there is no valid mark of this WAL, segment and offset."""
+    """Returns the LSN of the mark at `offset`, or None unless it matches this WAL, segment and offset."""
     if offset < 0 or offset + MARK_BYTES > len(data):
         return None
     synced_to: int = HEAD.unpack_from(data, offset)[5]
@@ -259,7 +262,7 @@ def mark_at(data: bytes, offset: int, wal_id: bytes, segment: int) -> int | None
 
 
 def highest_mark(data: bytes, start: int, wal_id: bytes, segment: int) -> int:
-    """The highest LSN in any mark after `start`. 0: there is no mark."""
+    """Returns the highest LSN in any mark after `start`, or 0 if there is no mark."""
     highest = 0
     found = data.find(wal_id, start)
     while found >= 0:
@@ -272,12 +275,12 @@ def highest_mark(data: bytes, start: int, wal_id: bytes, segment: int) -> int:
 class SegmentScan:
     """Iterates over the records of a segment, including marks, up to the first invalid record.
 
-    to_lsn: the last LSN to read. None: no limit.
+    If `to_lsn` is given, it is the last LSN to read.
 
     Attributes:
-        offset, lsn: the offset where reading stopped, and the LSN of the last record read.
-        marked: the highest mark read.
-        ended_by: why reading stopped. "zeros" is the regular end of a segment.
+        offset, lsn: The offset where reading stopped, and the LSN of the last record read.
+        marked: The highest mark read.
+        ended_by: Why reading stopped. "zeros" is the regular end of a segment.
     """
 
     def __init__(self, data: bytes, header: Header, to_lsn: int | None = None) -> None:
@@ -322,7 +325,7 @@ class SegmentScan:
 
 
 def ends_within_record(data: bytes, offset: int, lsn: int) -> bool:
-    """Whether the record with this LSN, or a mark, begins at `offset` and does not end within `data`."""
+    """Returns whether the record with this LSN, or a mark, begins at `offset` but is cut off."""
     if offset + HEAD.size > len(data):
         return not is_blank(data, offset)
     length, kind, _, _, _, found_lsn = HEAD.unpack_from(data, offset)
@@ -367,7 +370,7 @@ def parse_state(record: Record) -> GroupState:
 
 
 def is_blank(data: bytes, start: int) -> bool:
-    """Whether all bytes from `start` on are zero."""
+    """Returns whether all bytes from `start` on are zero."""
     # Comparing bytes is a memcmp. Comparing a memoryview takes eight times as long.
     blocks = range(start, len(data), len(_ZEROS))
     return all(data[at : at + len(_ZEROS)] == _ZEROS[: len(data) - at] for at in blocks)
@@ -378,6 +381,6 @@ def segment_name(segment: int) -> str:
 
 
 def segment_number(name: str) -> int | None:
-    """The segment number in a file name. None: the file is not a segment."""
+    """Returns the segment number in a file name, or None if the file is not a segment."""
     stem, dot, kind = name.partition(".")
     return int(stem) if dot and kind == "wal" and stem.isdecimal() else None

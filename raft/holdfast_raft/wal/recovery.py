@@ -12,17 +12,18 @@ from holdfast_raft.wal.replay import GroupReplay, Replay, SegmentFile, Stored
 
 SEGMENTS_IN_DISK = 16
 SEGMENT_BYTES_MIN = 8 << 20
-"""Four of the largest entries."""
+"""The smallest segment size, which holds four of the largest entries."""
 
 
 @dataclass(frozen=True, slots=True)
 class WalOptions:
-    """Size limits of the WAL.
+    """The size limits of the WAL.
 
     Attributes:
-        segment_bytes: size of a segment. One record may use a quarter of it.
-        segments_max: above it, groups should take a snapshot, unless the WAL is small beside their states.
-        total_bytes_max: above it, they should in any case (`Wal.over_budget`).
+        segment_bytes: The size of a segment. One record may use a quarter of it.
+        segments_max: With more segments, groups should take a snapshot, unless the WAL is small compared to
+            their states.
+        total_bytes_max: Above this size, groups should take a snapshot in any case (`Wal.over_budget`).
     """
 
     segment_bytes: int = 64 << 20
@@ -30,21 +31,21 @@ class WalOptions:
     total_bytes_max: int = 1 << 30
 
     def within(self, space_bytes: int) -> WalOptions:
-        """With shorter segments, if these would leave too little of so much space to the snapshots."""
+        """Returns these options with segments small enough to leave snapshots space in `space_bytes`."""
         fitting = max(SEGMENT_BYTES_MIN, 1 << (space_bytes // SEGMENTS_IN_DISK | 1).bit_length() - 1)
         return replace(self, segment_bytes=min(self.segment_bytes, fitting))
 
 
 @dataclass(slots=True)
 class RecoveredGroup:
-    """The content of one group's log at open. All of it is durable.
+    """The content of one group's log when the WAL is opened. All of it is durable.
 
     Attributes:
-        base: (index, term) of the position before the first entry.
-        entries: (data, index, term) of each entry from base + 1 on, without gaps.
-        retired: the group has a tombstone, and its id is never used again.
-        copying: the group whose log was being copied. None: this is a replica. An unfinished copy restarts,
-            so it has no entries.
+        base: The (index, term) of the position before the first entry.
+        entries: The (data, index, term) of each entry from base + 1 on, without gaps.
+        retired: Whether the group has a tombstone, so that its id is never used again.
+        copying: The group whose log was being copied, or None for a replica. An unfinished copy restarts, so
+            it has no entries.
     """
 
     group: int
@@ -90,7 +91,7 @@ def segments_to_keep(replay: Replay, budget: int) -> tuple[list[SegmentFile], in
 
 
 def bytes_to_copy(replay: Replay, kept: set[int]) -> int:
-    """Total size of the records that must be copied to the new segment."""
+    """Returns the total size of the records that must be copied to the new segment."""
     return sum(
         len(stored.data) + OVERHEAD_BYTES
         for log in replay.groups.values()

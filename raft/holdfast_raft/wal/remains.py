@@ -23,7 +23,12 @@ from holdfast_raft.wal.replay import (
 
 
 class Remains(NamedTuple):
-    """replay: a `Wal` that starts from it replaces all segments by one. gaps: LSNs at which records lack."""
+    """The readable content of a damaged WAL.
+
+    Attributes:
+        replay: The salvaged logs. A `Wal` that starts from them replaces all segments with one.
+        gaps: The LSNs at which records are missing.
+    """
 
     replay: Replay
     gaps: list[int]
@@ -45,13 +50,16 @@ class Remains(NamedTuple):
             log.state.set_hard_state(term, None)
 
     def _may_be_of_two_logs(self, one: Stored, other: Stored) -> bool:
-        """A lost record between two entries may have replaced one of them, unless one leader made both."""
+        """Returns whether two entries may belong to different versions of the log.
+
+        A lost record between them may have replaced one of them, unless one leader made both.
+        """
         low, high = sorted((one.lsn, other.lsn))
         return one.term != other.term and any(low < gap < high for gap in self.gaps)
 
 
 def read_remains(disk: Disk, folder: str, wal_id: bytes) -> Remains:
-    """Uses only the segments of that WAL. Changes nothing. Blocks."""
+    """Reads what is intact in the segments that have this WAL id. It blocks, and changes nothing."""
     names = disk.names(folder) if folder in disk.names("") else []
     numbers = [number for number in map(segment_number, names) if number is not None]
     replay, gaps = Replay(wal_id, unused=numbers), []
@@ -78,7 +86,7 @@ def _headers(disk: Disk, folder: str, numbers: list[int], wal_id: bytes) -> dict
 
 
 def _chain(headers: dict[int, Header]) -> list[tuple[Header, int | None]]:
-    """The segments to read, oldest first, each with the last LSN that counts in it; None: all."""
+    """Returns the segments to read, oldest first, each with its last valid LSN or None for no limit."""
     chain: list[tuple[Header, int | None]] = []
     newest, counts_to = max(headers, default=0), None
     while newest:

@@ -76,7 +76,7 @@ class GroupReplay:
         self.entries = {i: e for i, e in self.entries.items() if first <= i <= last}
 
     def first_missing(self) -> int | None:
-        """Index of the first missing entry between the base and the last index. None: the log is complete."""
+        """Returns the index of the first missing entry after the base, or None if the log is complete."""
         wanted = range(self.state.base_index + 1, self.state.last + 1)
         if self.state.retired or len(wanted) == len(self.entries):
             return None
@@ -85,7 +85,7 @@ class GroupReplay:
 
 @dataclass(slots=True)
 class SegmentFile:
-    """A segment file on disk. header: None if it is not valid, as in an unused spare or a torn segment."""
+    """A segment file on disk. `header` is None if invalid, as in an unused spare or a torn segment."""
 
     id: int
     size: int
@@ -103,13 +103,13 @@ class Replay:
     """The content of a WAL.
 
     Attributes:
-        wal_id: empty if there is no WAL yet.
-        chain: the valid segments, oldest first.
-        unused: numbers of the other segment files (spares and replaced segments).
-        groups: by group id, including retired groups.
-        last_lsn: LSN of the last readable record.
-        marked: LSN of the highest mark. Records above it may never have been synced.
-        torn: (segment, offset) of the unreadable bytes after the last record. None: there are none.
+        wal_id: The WAL's id, or empty if there is no WAL yet.
+        chain: The valid segments, oldest first.
+        unused: The numbers of the other segment files (spares and replaced segments).
+        groups: The logs by group id, including retired groups.
+        last_lsn: The LSN of the last readable record.
+        marked: The LSN of the highest mark. Records above it may never have been synced.
+        torn: The (segment, offset) of any unreadable bytes after the last record.
     """
 
     wal_id: bytes = b""
@@ -122,9 +122,9 @@ class Replay:
 
 
 def replay_wal(disk: Disk, folder: str, visit: Callable[[int, Record], None] | None = None) -> Replay:
-    """Reads the WAL in `folder`. Raises WalDamaged.
+    """Reads the WAL in `folder`. Raises WalDamaged if synced records are missing.
 
-    visit: called with (segment, record) for each valid record, including marks.
+    `visit` is called with (segment, record) for each valid record, including marks.
     """
     files = _read_headers(disk, folder)
     replay = Replay()

@@ -3,7 +3,7 @@
 Invariants:
 - The spare exists, preallocated and in a synced directory, before its first record is written. So a full disk
   is noticed one segment early, and there is still room for votes.
-- A write that found no room can be retried (NoRoom), because no sync has covered it. A failed sync is never
+- A write that lacked space can be retried (`NoRoom`), because no sync has covered it. A failed sync is never
   retried.
 - A record is written only within the durable size of its file. So no crash leaves a file that ends within a
   record.
@@ -24,7 +24,7 @@ from holdfast_raft.wal.records import is_blank, segment_name
 from holdfast_raft.wal.replay import read_segment_bytes
 
 SHORT_SPARES = (1, 4, 16)
-"""If the disk has no room for a whole segment, the spare is shorter by one of these factors."""
+"""The factors by which a spare is shortened if the disk has no space for a whole segment."""
 
 # The first sync of a preallocated but unwritten block also changes the file's extents. Writing zeros ahead,
 # this many bytes at a time, limits that to one sync in hundreds: 125 us instead of 190 us for a sync,
@@ -41,17 +41,19 @@ class Chunk(NamedTuple):
 
 
 class NoRoom(OSError):
-    """The disk had no room for a write. Everything synced before is safe, and the write can be retried."""
+    """The disk had no space for a write. Everything synced before is safe, and the write can be retried."""
 
 
 class SegmentFiles:
-    """Use the methods on one thread at a time. Any thread may read the attributes.
+    """Writes, preallocates and deletes the WAL's segment files.
+
+    Use the methods on one thread at a time. Any thread may read the attributes.
 
     Attributes:
-        shortage: why there is no spare, as a sentence. '': there is one.
-        next_bytes: size of the next segment.
-        newest: number of the newest segment that has a file.
-        wants_spare: False: a spare that was used is not replaced. The loop thread sets it.
+        shortage: A sentence that says why there is no spare, or '' if there is one.
+        next_bytes: The size of the next segment.
+        newest: The number of the newest segment that has a file.
+        wants_spare: Whether a spare is replaced once it is used. The loop thread sets this.
     """
 
     def __init__(self, disk: Disk, folder: str, segment_bytes: int, current: int, file: File) -> None:
@@ -110,11 +112,10 @@ class SegmentFiles:
         return True
 
     def write(self, chunks: list[Chunk]) -> None:
-        """Writes and syncs the chunks one by one. The header of a later segment declares the earlier ones
-        synced.
+        """Writes and syncs the chunks one by one, and removes each finished chunk from the list.
 
-        Removes each finished chunk from the list. Raises NoRoom: call it again with the rest when there is
-        room.
+        They are synced in order because the header of a later segment declares the earlier ones synced. After
+        `NoRoom`, call this again with the rest once there is space.
         """
         while chunks:
             chunk = chunks[0]
@@ -143,7 +144,7 @@ class SegmentFiles:
             raise self._as_no_room(error, sum(map(len, pieces))) from error
 
     def _as_no_room(self, error: OSError, needed: int) -> OSError:
-        """Converts an error caused by lack of space to NoRoom. Returns other errors unchanged."""
+        """Converts an error caused by lack of space to `NoRoom`. Returns other errors unchanged."""
         if error.errno not in NO_ROOM:
             return error
         where = describe_path(self._disk, self._folder)
@@ -180,7 +181,7 @@ class SegmentFiles:
             self.shortage = ""
 
     def _preallocate(self, segment: int) -> File:
-        """Creates a segment file of full size, or shorter if the disk lacks space. Raises NoRoom."""
+        """Creates a segment file of full size, or shorter if the disk lacks space. Raises `NoRoom`."""
         free = self._disk.free_bytes()
         sizes = [self._segment_bytes // part for part in SHORT_SPARES]
         refusal = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -216,7 +217,7 @@ class SegmentFiles:
         return file
 
     def free(self, segments: list[int]) -> bool:
-        """Notes segments for deletion. Returns whether `delete_freed` has anything to do."""
+        """Queues segments for deletion. Returns whether `delete_freed` has anything to do."""
         self._freed += segments
         return bool(self._freed)
 
@@ -251,7 +252,7 @@ class SyncJob:
     def run(self) -> None:
         """Writes and syncs the data.
 
-        Raises NoRoom: pass it to `Wal.postpone`, and run the job again later. After any other OSError nothing
+        Pass a `NoRoom` error to `Wal.postpone`, and run the job again later. After any other OSError nothing
         may be appended or synced any more.
         """
         self._files.write(self._chunks)
@@ -259,15 +260,15 @@ class SyncJob:
 
 
 def temporary_name(folder: str, number: int) -> str:
-    """Name of a segment file until it is complete. The next start deletes files with such names."""
+    """Returns the name of a segment file until it is complete. The next start deletes such files."""
     return f"{folder}/{number:010d}.new"
 
 
 def create_first(disk: Disk, folder: str, number: int, size: int, *, may_be_short: bool) -> File | None:
-    """Creates the file for `SegmentFiles.begin`. None: the disk has no room.
+    """Creates the file for `SegmentFiles.begin`. Returns None if the disk has no space.
 
-    may_be_short: for the very first segment. There is no older segment to continue in, and a short one is
-    enough for votes.
+    Pass `may_be_short` for the very first segment. There is no older segment to continue in, and a short one
+    is enough for votes.
     """
     try:
         return disk.create(temporary_name(folder, number), size)

@@ -16,7 +16,7 @@ At open, all that was durable is there, or the start fails:
   cut short or missing. `open` raises WalDamaged.
 
 A failed sync is never retried, because the kernel may have dropped the data: SyncJob.run raises and the
-owner ends the process. A write that found no room can be retried (`postpone`), because no sync has covered
+owner ends the process. A write that found no space can be retried (`postpone`), because no sync has covered
 it.
 
 The class starts no thread. It keeps no entries in memory, except those read at open (`recovered`).
@@ -96,7 +96,7 @@ def prepare_folder(disk: Disk) -> None:
 
 
 class Wal:
-    """See the module docstring. Open it with `Wal.open`, and call its methods on the loop thread."""
+    """The node's write-ahead log. Open it with `Wal.open`, and call its methods on the loop thread."""
 
     def __init__(self, disk: Disk, options: WalOptions, replay: Replay) -> None:
         """Starts from the replay and begins the segment that this process writes."""
@@ -108,14 +108,15 @@ class Wal:
         self._segments: OrderedDict[int, Segment] = OrderedDict()  # oldest first
         self._batch: list[Chunk] = []
         self._pieces: list[bytes] = []  # of the last chunk in the batch
-        self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, piece and offset
+        self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, position in it, and offset
         self._job: SyncJob | None = None
         self._lacks_room, self._try_again = "", False  # why the job is postponed; whether to retry it
         self._may_grow = True
-        self.on_segment: Callable[[], None] = lambda: None  # a segment was begun; it must append nothing
+        # Called when a new segment begins. It must not append anything.
+        self.on_segment: Callable[[], None] = lambda: None
         self._segment = Segment(0, 0)  # the segment being written
         self._offset = 0
-        self._room_to = 0  # records up to this offset need no further check; 0: no batch is open
+        self._room_to = 0  # Records up to this offset need no further check. It is 0 if no batch is open.
         self._segment_end = 0
         self._crc = 0
         self.files = self._start(disk, replay)
@@ -125,9 +126,9 @@ class Wal:
     def open(
         cls, disk: Disk, options: WalOptions | None = None, check: Callable[[Replay], None] = lambda _: None
     ) -> Wal:
-        """Replays the WAL and makes all of it durable. Blocks. Raises WalDamaged, OSError.
+        """Replays the WAL and makes all of it durable. It blocks, and may raise WalDamaged or OSError.
 
-        check: sees what was read before any segment changes, and may refuse it by an exception.
+        `check` sees what was read before any segment changes, and may reject it by raising an exception.
         """
         prepare_folder(disk)
         replay = replay_wal(disk, FOLDER)
@@ -135,7 +136,7 @@ class Wal:
         return cls(disk, options or WalOptions(), replay)
 
     def _new_id(self) -> bytes:
-        """A random id for a new WAL. Records of another WAL never have it."""
+        """Returns a random id for a new WAL, which the records of another WAL never have."""
         return secrets.token_bytes(_WAL_ID_BYTES)
 
     def __repr__(self) -> str:
@@ -146,7 +147,7 @@ class Wal:
         )
 
     def group_state(self, group: int) -> GroupState | None:
-        """The current state of a group, also of a retired one. Do not change it."""
+        """Returns the current state of a group, even a retired one. The caller must not change it."""
         log = self._logs.get(group)
         return None if log is None else log.state
 
@@ -227,8 +228,8 @@ class Wal:
     def set_base(self, group: int, index: int, term: int, *, keep_suffix: bool) -> int:
         """Releases the entries up to (index, term), because a durable snapshot covers them.
 
-        keep_suffix: the log contains (index, term) and the later entries stay. Otherwise the whole log is
-        dropped.
+        Pass `keep_suffix` if the log contains (index, term), to keep the later entries. Otherwise the whole
+        log is dropped.
         """
         log = self._log_of(group)
         self._reserve()
@@ -279,7 +280,10 @@ class Wal:
     # ---- syncing -------------------------------------------------------------------------------------
 
     def begin_sync(self) -> SyncJob | None:
-        """Takes the buffered records. None: there are none, or a sync is running or has failed."""
+        """Returns a job that syncs the buffered records.
+
+        Returns None if there are no records, or if a sync is running or has failed.
+        """
         if self._try_again:
             self._try_again = False
             return self._job
@@ -293,7 +297,7 @@ class Wal:
         return self._job
 
     def end_sync(self, job: SyncJob) -> int:
-        """Call it after the job ran without an exception. Returns the new durable LSN."""
+        """Completes a sync whose job ran without an exception. Returns the new durable LSN."""
         assert job is self._job, "syncs end in the order in which they begin"
         self._job = None
         self._lacks_room, self._try_again = "", False
@@ -301,7 +305,7 @@ class Wal:
         return job.lsn
 
     def postpone(self, job: SyncJob, error: BaseException) -> bool:
-        """Whether a failed job can wait for space. False: the process must end.
+        """Postpones a job that failed for lack of space. Returns False if the process must end instead.
 
         `begin_sync` returns the job again after the next `retry_space_job`.
         """
@@ -318,31 +322,31 @@ class Wal:
 
     @property
     def disk_full(self) -> bool:
-        """The disk had no room for a spare segment, or for a write."""
+        """Whether the disk had no space for a spare segment or for a write."""
         return bool(self._lacks_room or self.files.shortage)
 
     @property
     def shortage(self) -> str:
-        """What the disk lacks, where, and how to fix it. '': nothing."""
+        """A message that says what the disk lacks and how to fix it, or '' if it lacks nothing."""
         return self._lacks_room or self.files.shortage
 
     @property
     def is_short(self) -> bool:
-        """Whether it can count on no further segment. Append only entries that add nothing to a state."""
+        """Whether the WAL cannot count on another segment. If so, append only entries that add no data."""
         return not self._may_grow or bool(self._lacks_room or self.files.shortage)
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a write has found no room, so that nothing becomes durable."""
+        """Whether a write is waiting for disk space, so that nothing becomes durable."""
         return bool(self._lacks_room)
 
     def limit(self, *, may_grow: bool, may_have_spare: bool = False) -> None:
-        """Sets whether it may take more space. The only segment always gets a spare, or it is never freed."""
+        """Sets whether the WAL may grow. A sole segment always gets a spare, or it could never be freed."""
         self._may_grow = may_grow
         self.files.wants_spare = may_grow or may_have_spare or len(self._segments) == 1
 
     def entries_fit(self, size: int, *, is_vital: bool = False) -> bool:
-        """Whether entries may be appended. The end of a short WAL is kept for vital ones and for votes."""
+        """Returns whether `size` bytes of entries fit. A short WAL keeps its end for vital ones and votes."""
         if not self.is_short:
             return True
         kept, spare = _KEPT_FROM_VITAL if is_vital else _KEPT, self.spare_bytes
@@ -357,20 +361,20 @@ class Wal:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the segments in use, also of those that are not written yet."""
+        """The size of the segments in use, including segments that are not written yet."""
         return sum(segment.size for segment in self._segments.values())
 
     @property
     def spare_bytes(self) -> int:
-        """Size of the spare; 0: there is none, or the buffered records already use it."""
+        """The size of the spare, or 0 if there is none or the buffered records already use it."""
         return self.files.next_bytes if self.files.newest > self._segment.id else 0
 
     def log_bytes(self, group: int) -> int:
-        """About the size of the group's entries."""
+        """Returns the approximate size of the group's entries."""
         return self._logs[group].bytes
 
     def retry_space_job(self) -> Callable[[], None]:
-        """A job for the sync thread that checks for free space. `disk_full` has the result."""
+        """Returns a job for the sync thread that checks for free space. `disk_full` has the result."""
         self._try_again = bool(self._lacks_room)
         return self.files.keep_spare
 
@@ -380,9 +384,10 @@ class Wal:
         return len(self._segments)
 
     def over_budget(self, snapshots_bytes: int = 0) -> bool:
-        """Whether the groups in the oldest segment should take snapshots now, as the WAL is too large.
+        """Returns whether the WAL is so large that the groups in its oldest segment should take snapshots.
 
-        snapshots_bytes: of all groups. With a fixed budget, a load would write the square of its size.
+        The budget grows with `snapshots_bytes`, the size of all groups' snapshots. With a fixed budget, a
+        bulk load would write the square of its size.
         """
         options = self._options
         is_worth_it = self.size_bytes * _SNAPSHOT_BYTES_PER_LOG_BYTE >= snapshots_bytes
@@ -390,7 +395,7 @@ class Wal:
         return (is_long and is_worth_it) or self.size_bytes > options.total_bytes_max
 
     def pins(self) -> dict[int, int]:
-        """The groups with live entries in the oldest segment, and about how many bytes. Largest first."""
+        """Returns each group's approximate live bytes in the oldest segment, largest first."""
         oldest = next(iter(self._segments.values()))
         if oldest is self._segment:
             return {}
@@ -400,7 +405,7 @@ class Wal:
     def compact(self, entry_at: Callable[[int, int], tuple[bytes, int]]) -> bool:
         """Copies a few live entries of the oldest segment to the current one. Returns whether some are left.
 
-        entry_at: returns (data, term) of the entry at (group, index).
+        `entry_at` returns the (data, term) of the entry at (group, index).
         """
         oldest = next(iter(self._segments.values()))
         if oldest is self._segment or not oldest.range_count or self._lacks_room:
@@ -419,7 +424,7 @@ class Wal:
         return False
 
     def free_job(self) -> Callable[[], None] | None:
-        """A job for the sync thread that deletes the segments without live entries. None: there are none."""
+        """Returns a job for the sync thread that deletes segments without live entries, if there are any."""
         freed: list[int] = []
         while len(self._segments) > 1:
             oldest, following = list(self._segments.values())[:2]

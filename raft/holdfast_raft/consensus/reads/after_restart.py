@@ -1,17 +1,17 @@
-"""What a restarted replica knows before it hears a leader: how far its log is committed, and how old its
-state is.
+"""What a restarted replica knows about its commit index and its state's age before it has a leader.
 
-The earlier process noted an entry that it had applied (wal/committed_index.py). The log up to that entry is
-committed, so it is applied immediately, and reads of level ANY are served without a majority. A replica
-without such a note cannot tell which entries behind its snapshot are committed. It applies none of them.
-Until a leader proves more, its state must not be read: it could lack keys that were acknowledged long ago.
+The previous process recorded an entry that it had applied (wal/committed_index.py). The log up to that entry
+is committed, so it is applied immediately, and reads of level ANY are served without a majority. A replica
+without such a record cannot tell which entries after its snapshot are committed, so it applies none of them.
+Until a leader proves more, its state must not be read, because it could lack keys that were acknowledged long
+ago.
 
-Invariant: a note never covers less than the state that this replica may be read from, and never combines an
+Invariant: a record never covers less than the state that this replica may be read from, and never combines an
 age with an earlier entry than the one it was proven for. Otherwise a process that ends while it catches up
-would leave a note from which the next process serves a state without entries that this replica had before.
+would leave a record from which the next process serves a state without entries that this replica had before.
 
-Over a restart the age is measured by the wall clock. It may be reported to a caller but proves nothing. Reads
-with a staleness bound use staleness.py.
+Across a restart the age is measured by the wall clock. It may be reported to a caller but proves nothing.
+Reads with a staleness bound use staleness.py.
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_raft.wal.committed_index import CommittedIndexes
 
 HEARD_WITHIN_MS = 60_000
-"""A leader that was confirmed longer ago may lack acknowledged entries."""
+"""The oldest proof that is accepted. A leader confirmed longer ago may lack acknowledged entries."""
 
 
 class Recall:
-    """One replica's notes; see the module docstring.
+    """Carries one replica's commit index and the age of its state across restarts.
 
-    reads_from: until this index is applied, the state may lack entries that it had before the restart.
-    noted: the latest entry that has a note.
-    notes_to: no later entry may be noted yet.
+    Attributes:
+        reads_from: Until this index is applied, the state may lack entries that it had before the restart.
+        noted: The latest index that has been recorded.
+        notes_to: The highest index that may be recorded for now.
     """
 
     __slots__ = (
@@ -47,25 +48,25 @@ class Recall:
     )  # fmt: skip
 
     def __init__(self, group: int, notes: CommittedIndexes, clock: Clock) -> None:
-        """For a new replica, whose state may be read. `committed` is called for one that is opened again."""
+        """Starts as for a new replica, which may be read. Call `committed` for a reopened replica."""
         self.reads_from = 0
         self._group = group
         self._notes = notes
         self._clock = clock
         self.noted = 0
         self.notes_to = math.inf
-        self._notes_from = 0  # the first entry that may be noted
+        self._notes_from = 0  # the first index that may be recorded
         # The state has everything that was acknowledged by then: monotonic seconds, and wall clock in ms.
         self._complete_at: float | None = None
         self._complete_ms = 0
 
     def committed(self, journal: Journal, known: int, *, alone: bool) -> int:
-        """After a restart: returns up to where the log is committed.
+        """Returns the index up to which the log is known to be committed after a restart.
 
         Args:
-            journal: the log that was recovered from the WAL.
-            known: index up to which it is known to be committed from another source.
-            alone: the group has no other member, so every durable entry is committed.
+            journal: The log that was recovered from the WAL.
+            known: An index up to which another source shows the log to be committed.
+            alone: Whether the group has no other member, so that every durable entry is committed.
         """
         last, note = journal.last_index, self._notes.get(self._group)
         if note is not None and (
@@ -90,7 +91,7 @@ class Recall:
         return self._complete_at is None
 
     def applied(self, journal: Journal, applied_index: int) -> None:
-        """Notes the last entry that is applied and durable. Called for every write."""
+        """Records the last entry that is both applied and durable. This is called for every write."""
         index = min(journal.durable_index, applied_index)
         if index > self.noted and index >= self._notes_from:
             self._note(journal, index)
@@ -102,7 +103,7 @@ class Recall:
             self._notes.record(self._group, index, term, self._complete_ms)
 
     def proven(self, age_ms: int, journal: Journal, applied_index: int) -> None:
-        """A majority has proven that the state has everything acknowledged longer than `age_ms` ago."""
+        """Records a majority's proof that the state has all writes acknowledged over `age_ms` ago."""
         if age_ms > HEARD_WITHIN_MS:
             return
         self.reads_from = 0
@@ -113,7 +114,7 @@ class Recall:
             self._note(journal, applied_index)
 
     def age_ms(self) -> int | None:
-        """How old the state may be while no leader proves it newer. None: not known."""
+        """Returns the state's age, counted from the last proof, or None if it is unknown."""
         if self._complete_at is None:
             return None
         return int((self._clock.monotonic() - self._complete_at) * 1000) + 1

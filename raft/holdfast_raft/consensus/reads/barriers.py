@@ -31,7 +31,7 @@ class _Barrier(NamedTuple):
 
 
 class Barriers:
-    """One replica's part in read rounds. member: true while reads wait."""
+    """One replica's part in read rounds. Its `member` is truthy while reads are waiting."""
 
     def __init__(
         self, group: GroupView, node: GroupContext, rounds: ReadRounds, replication: Replication
@@ -61,7 +61,7 @@ class Barriers:
             self._rounds.join(self.member, waiter)
 
     def barrier(self, deadline: float, done: Done) -> None:
-        """As `join`, for a callback. On the leader the index is applied when `done` is called."""
+        """Joins the next read round with a callback. A leader calls `done` after applying the index."""
         self._group.wake()
         self.join(_Barrier(deadline, partial(self._reached, deadline, done)))
 
@@ -72,22 +72,26 @@ class Barriers:
             self._group.wait_applied(index, deadline, lambda error: done(index if error is None else error))
 
     def start_leading(self) -> None:
-        """The replica was elected. The earlier leader may never answer, and the other reads are held."""
+        """Fails the running attempt after this replica is elected, as the old leader may never reply.
+
+        The other waiting reads are held until the replica serves.
+        """
         self._rounds.fail_attempt(self.member, NotLeader(None))
 
     def start_serving(self) -> None:
-        """The leader has applied the first entry of its term."""
+        """Schedules the held reads once the leader has applied the first entry of its term."""
         if self.member.waiting:
             self._rounds.schedule(self.member)
 
     def fail_all(self, error: RaftError) -> None:
-        """The leader changed or the replica stopped: the callers must ask again."""
+        """Fails all waiting reads after a leader change or a stop, so that their callers retry."""
         self._rounds.fail_all(self.member, error)
 
     def index_for(self, follower: int, term: int, nonce: int) -> int | None:
-        """The answer to a follower's row. 0: this replica does not lead. None: it comes in a later reply.
+        """Returns the read index for a follower's round, or 0 if this replica does not lead.
 
-        term: the follower's, after the reads had arrived for which it asks.
+        Returns None if the index will follow in a later reply. `term` is the follower's term after its reads
+        had arrived.
         """
         group = self._group
         engine = group.engine

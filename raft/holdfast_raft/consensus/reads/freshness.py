@@ -3,7 +3,7 @@
 - The leader's state is as old as the latest confirmation of its leadership by a majority.
 - A follower derives a proven age from the leader's heartbeats (staleness.py).
 - For a sleeping replica the latest heartbeat exchange of its node gives the same ages (node/sleep.py).
-- After a restart, until a leader is known, the notes of the earlier process give an estimate
+- After a restart, until a leader is known, the records of the earlier process give an estimate
   (after_restart.py).
 """
 
@@ -15,11 +15,11 @@ from holdfast_raft.consensus.reads.staleness import LeaderContact
 
 
 class Freshness:
-    """One replica's; see the module docstring.
+    """Tracks the age of one replica's state.
 
     Attributes:
-        contact: what the current leader's heartbeats prove.
-        recall: what an earlier process noted.
+        contact: What the current leader's heartbeats prove.
+        recall: What an earlier process recorded.
     """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
@@ -30,7 +30,7 @@ class Freshness:
         self._timeout_max = node.timing.timeout_max
 
     def has_quorum(self) -> bool:
-        """Whether a majority has confirmed the leader within the longest election timeout."""
+        """Returns whether a majority has confirmed the leader within the longest election timeout."""
         now = self._clock.monotonic()
         group = self._group
         if group.asleep is not None:
@@ -42,7 +42,7 @@ class Freshness:
         return age is not None and age <= self._timeout_max
 
     def keeps_up(self) -> bool:
-        """Whether the state is proven to be younger than the longest election timeout.
+        """Returns whether the state is proven to be younger than the longest election timeout.
 
         A follower that does not keep up should not wait for an index: its leader can answer sooner.
         """
@@ -50,7 +50,7 @@ class Freshness:
         return age_ms is not None and age_ms <= 1000 * self._timeout_max
 
     def staleness_ms(self) -> int | None:
-        """Proven upper bound of the applied state's age, in ms. None: there is no proof."""
+        """Returns a proven upper bound on the applied state's age, or None if there is no proof."""
         now = self._clock.monotonic()
         group = self._group
         if group.asleep is not None:
@@ -65,7 +65,7 @@ class Freshness:
         return None if state_age is None else int(state_age * 1000) + 1
 
     def age_ms(self) -> int | None:
-        """The age to report to a caller, in ms: proven if possible, else estimated. None: not known.
+        """Returns the age to report to a caller: proven if possible, otherwise estimated or None.
 
         The estimate counts from the last proof, over a restart by the wall clock. It serves reads without a
         bound. A read with a bound needs `staleness_ms`.
@@ -74,14 +74,14 @@ class Freshness:
         return self.recall.age_ms() if proven is None else proven
 
     def is_recovering(self) -> bool:
-        """Whether the state may lack entries from before the restart, so that it must not be read."""
+        """Returns whether the state may lack entries from before the restart, and so must not be read."""
         if self._group.engine.applied_index >= self.recall.reads_from:
             return False
         self.note_age()  # a leader may just have proven that nothing is missing
         return self._group.applied_index < self.recall.reads_from
 
     def note_age(self) -> None:
-        """Once a second: keeps the proven age, if there is one, for the next process."""
+        """Stores the proven age, if there is one, for the next process. This is called once a second."""
         proven = self.staleness_ms()
         if proven is not None:
             self.recall.proven(proven, self._group.journal, self._group.engine.applied_index)

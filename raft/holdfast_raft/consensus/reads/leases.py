@@ -20,9 +20,12 @@ from typing import Final, NamedTuple
 from holdfast_raft.platform.clock import Clock
 
 PROMISE_S: Final = 0.3
-"""It does not follow a node's timeouts, because the next process must know it. No release may shorten it."""
+"""How long a follower's promise lasts.
+
+It is independent of a node's timeouts, because the next process must know it. No release may shorten it.
+"""
 DRIFT: Final = 0.1
-"""By this share a follower's clock may be faster than its leader's."""
+"""The fraction by which a follower's clock may run faster than its leader's."""
 HEARTBEATS_KEPT: Final = 16
 _NEVER: Final = float("-inf")
 
@@ -47,9 +50,10 @@ class _Granted(NamedTuple):
 
 
 class Leases:
-    """The promises that one node has made and got.
+    """The promises that one node has given and received.
 
-    wanted: the groups that may use a lease when they are led here. The owner changes it.
+    Attributes:
+        wanted: The groups that may use a lease when they are led here. The owner changes this set.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -65,18 +69,18 @@ class Leases:
         self._promised_until.update(dict.fromkeys(groups, self._clock.monotonic() + PROMISE_S))
 
     def promised_until(self, group: int) -> float:
-        """Before this time the replica must not help to elect another leader."""
+        """Returns the time before which the replica must not help to elect another leader."""
         return self._promised_until.get(group, _NEVER)
 
     def forget(self, group: int) -> None:
-        """Its replica has ended."""
+        """Drops the lease state of a group whose replica has ended."""
         self.wanted.discard(group)
         self._promised_until.pop(group, None)
 
     # ---- as a leader ----
 
     def ask(self, sent_at_ns: int, now: float) -> frozenset[int]:
-        """Heartbeats are about to be sent. Returns the groups for which they ask for a promise."""
+        """Records that heartbeats are about to be sent, and returns the groups that request a promise."""
         groups, clock = frozenset(self.wanted), self._clock
         self._asked.setdefault(sent_at_ns, _Asked(groups, now, clock.elapsed(), clock.wall_ms()))
         if len(self._asked) > HEARTBEATS_KEPT:
@@ -84,7 +88,7 @@ class Leases:
         return groups
 
     def take_reply(self, peer: int, sent_at_ns: int, accepted: Iterable[int], promise_ms: int) -> None:
-        """The reply to the heartbeat that was sent at this time."""
+        """Records the promises in a peer's reply to the heartbeat sent at `sent_at_ns`."""
         asked, known = self._asked.get(sent_at_ns), self._granted.get(peer)
         if asked is not None and (known is None or asked.monotonic > known.sent_at):
             lease_ms = promise_ms / (1 + DRIFT)
@@ -97,7 +101,7 @@ class Leases:
             )
 
     def holds(self, group: int, others: tuple[int, ...], led_since: float) -> bool:
-        """Whether the promises for this leadership, with this replica, are a majority now."""
+        """Returns whether this replica and the running promises for its leadership form a majority."""
         missing, elapsed, wall_ms = (len(others) + 1) // 2, self._clock.elapsed(), self._clock.wall_ms()
         for peer in others:
             if (granted := self._granted.get(peer)) is not None:

@@ -12,7 +12,7 @@ Rules (docs/design/replication.md#reads; etcd issues 20418 and 21399 show what h
 - Nonces only grow. A reply counts for an attempt only if its round was sent at or after that start.
 - A peer counts once for a group.
 
-barriers.py has the other side, which answers rounds. The driver carries the messages. Pure.
+barriers.py has the other side, which answers rounds. The driver carries the messages and does all I/O.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ _NEVER: Final = float("inf")
 
 
 class Waiter(Protocol):
-    """Some reads of one group. deadline: in monotonic seconds."""
+    """Reads of one group that wait for a round, with a deadline in monotonic seconds."""
 
     @property
     def deadline(self) -> float: ...
 
     def done(self, outcome: int | RaftError, /) -> None:
-        """Called once. The reads are linearizable on a replica that has applied this index."""
+        """Receives, exactly once, an error or the index from which the reads are linearizable."""
 
 
 class Position(Protocol):
@@ -49,7 +49,7 @@ class Position(Protocol):
 
 
 class Replica(Protocol):
-    """A group, as rounds see it. is_leader: it has applied an entry of its own term."""
+    """A group as read rounds see it. `is_leader` implies that it has applied an entry of its term."""
 
     id: int
     is_leader: bool
@@ -64,13 +64,13 @@ class Replica(Protocol):
 
 
 class _Peer:
-    """Another node.
+    """The state of the read rounds with one other node.
 
     Attributes:
-        queue: the groups that wait for its next round.
-        nonce, late_at: of the round in flight. late_at is infinite if there is none.
-        is_silent: a round was late, and no reply has come since.
-        rank: lower ones are asked first.
+        queue: The groups that wait for the peer's next round.
+        nonce, late_at: The nonce and deadline of the round in flight. `late_at` is infinite if there is none.
+        is_silent: Whether a round was late, and no reply has come since.
+        rank: Peers with a lower rank are asked first.
     """
 
     __slots__ = ("is_silent", "late_at", "nonce", "queue", "rank")
@@ -87,13 +87,14 @@ class Member:
     """One group's part in the rounds.
 
     Attributes:
-        waiting: the reads for its next attempt.
-        peer: in whose queue it is; 0: in none.
-        asking: the reads of the attempt under way; empty: there is none. The rest describes that attempt.
-        since: the nonce of its first round.
-        leader: whom it asks for an index; 0: it leads, and `index` is its own commit index.
-        has_asked_all: no peer is held in reserve.
-        attempts: how many have started in this process.
+        waiting: The reads for the group's next attempt.
+        peer: The peer in whose queue the group is, or 0.
+        asking: The reads of the running attempt. It is empty if there is no attempt.
+        since: The nonce of the attempt's first round.
+        leader: The node that the attempt asks for an index, or 0 if this replica leads and `index` is its own
+            commit index.
+        has_asked_all: Whether the attempt holds no peer in reserve.
+        attempts: The number of attempts that have started in this process.
     """
 
     __slots__ = (
@@ -135,9 +136,13 @@ class ReadRounds:
     ) -> None:
         """Starts without reads.
 
-        nonce: random for each start of the process, so that a reply to an earlier process matches nothing.
-        wake: called when `due_at` has moved closer.
-        retry_s: after so long without a proof, an attempt asks again.
+        Args:
+            me: This node's id.
+            nonce: A random number for each start of the process, so that replies to an earlier process match
+                nothing.
+            is_connected: Returns whether a peer is connected.
+            wake: Called when `due_at` has moved closer.
+            retry_s: How long an attempt waits for a proof before it asks again.
         """
         self.due_at = _NEVER
         self._me = me
@@ -196,13 +201,13 @@ class ReadRounds:
             self._wake()
 
     def connections_changed(self) -> None:
-        """A peer has connected or disconnected."""
+        """Discards the cached peer rankings after a peer has connected or disconnected."""
         self._ranked.clear()
 
     # ---- rounds leave ----
 
     def requests(self, now: float) -> dict[int, ReadRound]:
-        """The rounds to send now, by peer. Also ends the reads whose deadline has passed."""
+        """Returns the rounds to send now, by peer, and ends the reads whose deadline has passed."""
         self._nonce += 1
         if now >= self._expire_at:
             self._expire(now)
@@ -287,7 +292,7 @@ class ReadRounds:
     # ---- attempts end ----
 
     def replied(self, number: int, reply: ReadRoundReply) -> None:
-        """Takes a peer's reply. A peer may answer the rows of one round in several replies."""
+        """Handles a peer's reply. A peer may answer the groups of one round in several replies."""
         nonce, peer = reply.nonce, self._peers[number]
         if nonce > self._nonce:  # it is for an earlier process
             return
@@ -320,7 +325,7 @@ class ReadRounds:
         self._end_attempt(member, member.index)
 
     def _prefer(self, numbers: tuple[int, ...]) -> None:
-        """These peers have answered first when all were asked."""
+        """Ranks these peers first, because they were the first to reply when all were asked."""
         for number in numbers:
             self._peers[number].rank = -self._nonce
         self._ranked.clear()

@@ -1,4 +1,4 @@
-"""How a follower proves the age of its state: the arithmetic of reads with a staleness bound. Pure.
+"""How a follower proves the age of its state: the arithmetic of reads with a staleness bound.
 
 1. The follower's reply to a heartbeat carries the follower's own send time.
 2. The leader's next heartbeat echoes that time. It also carries the leader's commit index, and the seconds
@@ -24,7 +24,7 @@ class Contact(NamedTuple):
     commit_index: int  # once this is applied, the proof holds for the state
 
     def age(self, now: float) -> float:
-        """Upper bound of the age in seconds."""
+        """Returns an upper bound on the state's age in seconds."""
         return now - self.sent_at + self.quorum_age
 
 
@@ -36,22 +36,22 @@ class LeaderContact:
         self._ahead: deque[Contact] = deque(maxlen=16)  # their commit index is not applied yet; oldest first
 
     def heard(self, contact: Contact) -> None:
-        """A heartbeat echoed one of this replica's replies."""
+        """Records a heartbeat that echoed one of this replica's replies."""
         self._ahead.append(contact)
 
     def forget(self) -> None:
-        """The leader changed."""
+        """Discards all proofs after a leader change."""
         self._reached = None
         self._ahead.clear()
 
     def state_age(self, now: float, applied_index: int) -> float | None:
-        """Upper bound of the applied state's age in seconds. None: not known."""
+        """Returns an upper bound on the applied state's age in seconds, or None if it is unknown."""
         ahead = self._ahead
         while ahead and applied_index >= ahead[0].commit_index:
             self._reached = ahead.popleft()
         return None if self._reached is None else self._reached.age(now)
 
     def leadership_age(self, now: float) -> float | None:
-        """Upper bound of the seconds since a majority confirmed the leader. None: not known."""
+        """Returns an upper bound on the seconds since a majority confirmed the leader, or None."""
         latest = self._ahead[-1] if self._ahead else self._reached
         return None if latest is None else latest.age(now)
