@@ -7,9 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"flag"
-	"fmt"
 	"log"
-	"math/rand/v2"
 	"os"
 
 	"google.golang.org/grpc"
@@ -19,8 +17,6 @@ import (
 )
 
 var (
-	isTraced = flag.Bool("traced", false, "stub: each call has its own traceparent, as inside a traced request")
-	oneIn    = flag.Int("sampled-one-in", 1, "with -traced: of so many calls, one is sampled")
 	token    = flag.String("token", "", "the API token")
 	caFile   = flag.String("ca", "", "use mutual TLS and trust this file")
 	certFile = flag.String("cert", "", "the client's certificate")
@@ -59,14 +55,6 @@ func dial(address string, options ...grpc.DialOption) *grpc.ClientConn {
 func withHeaders(ctx context.Context) context.Context {
 	if *token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+*token)
-	}
-	if *isTraced {
-		flags := 0
-		if rand.IntN(*oneIn) == 0 {
-			flags = 1
-		}
-		trace := fmt.Sprintf("00-%016x%016x-%016x-%02x", rand.Uint64(), rand.Uint64(), rand.Uint64(), flags)
-		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", trace)
 	}
 	return ctx
 }
