@@ -1,10 +1,11 @@
-"""Kills nodes during splits, merges and moves: `python -m bench.reshape_crashes [ROUNDS]`.
+"""Kills nodes during splits, merges and moves: `make chaos SCENARIO=reshape-crashes`.
 
 Each round runs a split, a merge and a move under 500 writes a second, and ends one node with kill -9 at a
 random moment of each: the leader of the placement group, the leader of the shard, a follower, the node that
 copies, or sometimes all nodes. It continues when the plan has ended by itself. Prints the outcome of the
 plans, the longest time until a plan had ended, and every broken promise. Exit status 1: a promise was broken.
 """
+# ruff: noqa: T201 - a script of the Makefile
 
 from __future__ import annotations
 
@@ -40,7 +41,7 @@ class Runs:
     """The rounds and their results."""
 
     def __init__(self, cluster: ProcessCluster, seed: int, how: signal.Signals) -> None:
-        """how: the signal that ends a node. SIGUSR1 also loses unsynced data."""
+        """Ends nodes with the signal `how`. With SIGUSR1, they also lose unsynced data."""
         self._cluster = cluster
         self._how = how
         self._rng = random.Random(seed)
@@ -97,7 +98,6 @@ class Runs:
 
 
 def main() -> int:
-    """Entry point."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,9 +1,10 @@
-"""`python -m bench.growth`: three nodes become six and three again, under 500 writes/s.
+"""Grows a cluster from three nodes to six and back, under 500 writes/s: `make chaos SCENARIO=growth`.
 
 The planner does everything: it moves shards to nodes that join, and away from nodes that are drained. Prints
 the duration of each step, the replicas of each node, the longest time without an acknowledgement, and every
 broken promise. Exit status 1: a promise was broken, or data or leaders are unbalanced by more than 10 %.
 """
+# ruff: noqa: T201 - a script of the Makefile
 
 from __future__ import annotations
 
@@ -44,8 +45,6 @@ def say(line: str) -> None:
 
 
 class Growth:
-    """The run; see the module docstring."""
-
     def __init__(self, cluster: ProcessCluster, keys: int) -> None:
         self._cluster = cluster
         self._keys = keys
@@ -103,7 +102,6 @@ class Growth:
 
 
 def main() -> int:
-    """Entry point."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
