@@ -1,1 +1,1 @@
-"""Who may do what, and the record of what they did. See docs/design/access.md."""
+"""Access control and the audit log. See docs/design/access.md."""

@@ -30,17 +30,21 @@ log = logging.getLogger(__name__)
 FLUSH_S = 0.1
 WAITING_MAX = 100_000
 REFUSALS_A_SECOND = 100
-"""For each caller, and ten times as many in all. Further ones are only counted: anybody can cause them."""
+"""The number of refusals recorded per caller each second.
+
+The limit for all callers together is ten times as high. Further refusals are only counted, because anybody
+can cause them.
+"""
 
 Record = tuple[float, str, dict[str, Any]]
 
 
 class AuditLog:
-    """See the module docstring.
+    """Buffers audit records and appends them to the log file.
 
     Attributes:
-        problem: why the last write has failed; empty if it has not.
-        dropped: records that were lost, since this process started.
+        problem: The error message of the last write, or an empty string if it succeeded.
+        dropped: The number of records lost since the process started.
     """
 
     def __init__(self, config: AuditConfig, node: int) -> None:
@@ -49,14 +53,17 @@ class AuditLog:
         self._config = config
         self._node = node
         self._waiting: list[Record] = []
-        self._left_out: Counter[str] = Counter()  # by event, not reported yet
+        self._left_out: Counter[str] = Counter()  # unreported omissions, by event
         self._second = 0
-        self._refusals: Counter[str | None] = Counter()  # in that second, by user; None: all
+        self._refusals: Counter[str | None] = Counter()  # per user in `_second`; None is the total
         self._has_work = asyncio.Event()
         self._is_closing = False
 
     def check_room(self) -> None:
-        """Call before an act that must be recorded. Raises HoldfastError if it has to be refused."""
+        """Raises HoldfastError if an audited action must be refused because it cannot be recorded.
+
+        Call this before the action.
+        """
         if self._config.when_full != "refuse":
             return
         if self.problem:
@@ -69,7 +76,7 @@ class AuditLog:
             raise error(Reason.BUSY, "the audit log is behind", retry_after_ms=int(1000 * FLUSH_S))
 
     def record(self, event: str, fields: dict[str, Any]) -> None:
-        """Adds a line. Values are JSON, or bytes."""
+        """Queues a record. The values of `fields` must be JSON values or bytes."""
         self._has_work.set()
         if len(self._waiting) < WAITING_MAX:
             self._waiting.append((system.wall(), event, fields))
@@ -78,7 +85,7 @@ class AuditLog:
             self._left_out[event] += 1
 
     def record_refusal(self, fields: dict[str, Any]) -> None:
-        """As `record`, at a limited rate."""
+        """Queues a record of a refused call, or only counts it if there are too many."""
         second, user, counts = int(system.monotonic()), fields["user"], self._refusals
         if second != self._second:
             self._second = second
@@ -92,7 +99,7 @@ class AuditLog:
             self.record("refused", fields)
 
     async def run(self) -> None:
-        """Writes until `close`, and once more after it."""
+        """Flushes records until `close` is called, and then flushes one last time."""
         while not self._is_closing:
             await self._has_work.wait()
             self._has_work.clear()
@@ -101,7 +108,7 @@ class AuditLog:
         await self._flush()
 
     def close(self) -> None:
-        """Lets `run` end."""
+        """Tells `run` to finish."""
         self._is_closing = True
         self._has_work.set()
 
@@ -150,14 +157,14 @@ class AuditLog:
     def _line(self, record: Record) -> str:
         at, event, fields = record
         when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
-        if event != "write":  # in which the caller has chosen only the keys
-            # The names in an act that has succeeded are real ones, however random they look.
+        if event != "write":  # in a write, the caller chooses only the keys
+            # The names in a successful action are real names, however random they look.
             fields = _shown(fields, guess=fields.get("result") != "OK")
         return json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=_text) + "\n"
 
 
 def _shown(value: Any, *, guess: bool) -> Any:
-    """The value without secrets in its texts."""
+    """Returns the value with secrets redacted from all of its strings."""
     if isinstance(value, dict):
         return {_shown(name, guess=guess): _shown(each, guess=guess) for name, each in value.items()}
     if isinstance(value, list | tuple):
@@ -166,7 +173,7 @@ def _shown(value: Any, *, guess: bool) -> Any:
 
 
 def _text(data: bytes) -> str:
-    """A key as the command line takes it, unless it is a secret."""
+    """Formats a key as the command line accepts it, with secrets redacted."""
     with contextlib.suppress(UnicodeDecodeError):
         if not data.startswith(b"base64:"):
             return redact(data.decode(), guess=False)

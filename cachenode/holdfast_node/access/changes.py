@@ -1,4 +1,4 @@
-"""Which changes of the access table are allowed. The placement leader decides this before it proposes one.
+"""Validates changes to the access table before the placement leader proposes them.
 
 The entry contains only the resulting rows and the version that they are based on. So these rules can change
 without a feature level.
@@ -26,7 +26,10 @@ from holdfast_node.access import table as t
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, AccessTable
 
 ROWS_MAX: Final = 20_000
-"""Of all kinds together. A fleet needs none for each device: one user and one signing key cover it."""
+"""The maximum number of rows of all kinds together.
+
+A fleet needs no row per device, because one user and one signing key cover all its devices.
+"""
 TABLE_BYTES_MAX: Final = 3 << 20
 RIGHTS_MAX: Final = 100
 ROLES_MAX: Final = 32
@@ -42,9 +45,10 @@ _OTHER_PLACEHOLDER: Final = re.compile(rb"\{(?!user\})(?i:user|username|name|cal
 
 
 class Change:
-    """One change. Each method takes a request, fills `rows`, and returns fields of the response.
+    """Builds one change to the access table.
 
-    They raise HoldfastError.
+    Each request method validates its request, adds to `rows` and returns the fields of the response. It
+    raises HoldfastError if the change is not allowed.
     """
 
     def __init__(self, table: AccessTable, namespaces: Collection[str], now_ms: int) -> None:
@@ -59,18 +63,21 @@ class Change:
             self.rows[kind + name] = data
 
     def finish(self, *, by_token: bool) -> None:
-        """Checks the result, and makes room for it.
+        """Checks that an administrator remains and that the resulting table fits its limits.
 
-        by_token: the caller may have no other way in than an administrator's token.
+        Args:
+            by_token: Whether an administrator's token may be the caller's only way in, so that one must
+                remain.
         """
         after = self._table.changed(self.rows)
         self._check_administrator(after, by_token=by_token)
         self._make_room(after)
 
     def _make_room(self, after: AccessTable) -> None:
-        """Removes no more expired tokens than necessary, because this node's clock may be ahead.
+        """Removes expired tokens until the table fits its limits.
 
-        Signing keys go last: while one is listed, it can still be revoked.
+        It removes no more than necessary, because this node's clock may be ahead. Signing keys go last,
+        because a key can be revoked only while it is listed.
         """
         excess_rows = len(after.rows) - ROWS_MAX
         excess_bytes = sum(map(len, after.rows.values())) - TABLE_BYTES_MAX
@@ -107,7 +114,10 @@ class Change:
             raise _refused("this would remove the last token of an administrator: create another one first")
 
     def _adds_user(self) -> bool:
-        """A new user takes permissions away if it hides one with `*`."""
+        """Returns whether the change writes a user.
+
+        Even a new user can take permissions away, by shadowing a wildcard user.
+        """
         return any(key.startswith(USER) for key in self.rows)
 
     # ---- settings ----
@@ -150,7 +160,7 @@ class Change:
     # ---- users and roles ----
 
     def _edited(self, kind: str, request: Any, new: Any) -> Any:
-        """The user or role that a request creates or changes."""
+        """Returns the user or role that a request creates or changes."""
         name = request.name
         if not USER_NAME.fullmatch(re.sub(r"\*\Z", "x", name) if kind == USER else name):
             raise _invalid("name", f"{name[:80]!r} is not 1 to 64 of A-Z a-z 0-9 . _ @ -")
@@ -266,7 +276,7 @@ class Change:
         return self._with_secret(self._new_token(request.user, request, device=request.device))
 
     def _new_token(self, user: str, request: Any, device: str = "") -> pb.ApiToken:
-        """A row without id and hash."""
+        """Validates the request and returns a token that has no id or hash yet."""
         if device and REVOKED + revocation_key(device) in self._table.rows:
             raise _refused(f"device {device[:80]!r} is revoked: see `holdfast certs unrevoke --device`")
         if request.ttl_ms > TTL_MS_MAX:
@@ -354,7 +364,7 @@ class Change:
 
 
 def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:
-    """What a request shuts out. Raises INVALID."""
+    """Builds the revocation that a request describes, or raises INVALID."""
     if not request.earlier_than:
         return pb.Revocation(key=_checked_key(request.key))
     if request.key:
@@ -378,7 +388,7 @@ def _checked_key(key: str) -> str:
 
 
 def existing(table: AccessTable, kind: str, name: str) -> Any:
-    """The message of a row. Raises INVALID."""
+    """Returns the decoded row, or raises INVALID if there is no such row."""
     found, noun = table.get(kind, name), kind[:-1]
     if found is None:
         raise error(Reason.INVALID, f"there is no {noun} {name[:80]!r}; `holdfast {noun} list` shows all")
@@ -386,7 +396,7 @@ def existing(table: AccessTable, kind: str, name: str) -> Any:
 
 
 def listed(token: pb.ApiToken) -> pb.ApiToken:
-    """Removes the hash."""
+    """Clears the token's hash so that it can be shown to a caller, and returns the token."""
     token.ClearField("sha256")
     return token
 

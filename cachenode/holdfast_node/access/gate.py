@@ -33,7 +33,7 @@ from holdfast_node.listeners import Listeners
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
 REMEMBERED_MAX: Final = 50_000
-LASTING_MS: Final = 30 * 86_400_000  # a token that was made or last extended for less is meant to expire
+LASTING_MS: Final = 30 * 86_400_000  # a token created or last extended for less is meant to expire
 JUST_EXPIRED_MS: Final = 86_400_000
 _TOKEN_ID: Final = re.compile(r"holdfast_([0-9a-f]{16})_")
 _USUAL: Final = pb.NamespaceAccess()
@@ -43,9 +43,9 @@ class Claim(NamedTuple):
     """A caller's credentials: an API token, or a name from a certificate or a forwarding node.
 
     Attributes:
-        sha256: of the token, or of the key that has signed it. None: another node has checked it.
-        device: the one that a certificate or a signed token names.
-        keys: `Certificate.keys` of its certificate, joined by commas.
+        sha256: The hash of the token or of its signing key, or None if another node has verified the token.
+        device: The device that a certificate or a signed token names.
+        keys: The `Certificate.keys` of the caller's certificate, joined by commas.
     """
 
     name: str = ANONYMOUS
@@ -56,9 +56,9 @@ class Claim(NamedTuple):
 
     @classmethod
     def of_authorization(cls, value: str) -> Claim:
-        """From the header `authorization`."""
+        """Parses the value of an `authorization` header."""
         secret = value.strip().rpartition(" ")[2]
-        found = _TOKEN_ID.match(secret)  # of any other text, no part may reach the audit log
+        found = _TOKEN_ID.match(secret)  # no part of any other text may reach the audit log
         token_id, signed = found[1] if found else "?", SignedToken.parse(secret)
         if signed is not None and _is_genuine(signed):
             return cls(ANONYMOUS, token_id, hashlib.sha256(signed.public_key).digest(), signed.device)
@@ -66,7 +66,10 @@ class Claim(NamedTuple):
 
 
 def _is_genuine(token: SignedToken) -> bool:
-    """It needs no table, so a connection pays for it once, and not again when permissions change."""
+    """Returns whether the token's signature is valid.
+
+    The check needs no access table, so a connection pays for it once, and not again when permissions change.
+    """
     from cryptography.exceptions import InvalidSignature  # only nodes that see such a token load it
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -80,14 +83,15 @@ def _is_genuine(token: SignedToken) -> bool:
 
 
 class Identity(NamedTuple):
-    """A checked claim.
+    """The result of verifying a claim.
 
     Attributes:
-        grants: None if it is rejected, see `problem`.
-        until: its expiry, in Unix time.
-        device: the one that its credential names.
-        is_shut_out: its certificate is revoked.
-        since: when its token expired. If the clock is set back before that, the claim is checked again.
+        grants: The caller's permissions, or None if the claim is rejected, in which case `problem` says why.
+        until: When the identity expires, in Unix time.
+        device: The device that the credential names.
+        is_shut_out: Whether the caller's certificate is revoked.
+        since: When the token expired. If the clock is set back to before this time, the claim is checked
+            again.
     """
 
     name: str
@@ -100,21 +104,23 @@ class Identity(NamedTuple):
 
 
 class Gate:
-    """See the module docstring.
+    """Authenticates callers and looks up their permissions in the local access table.
 
     Attributes:
-        enabled: access control is on.
-        revoked: the certificates that are shut out, even while access control is off.
-        revoked_version: the latest version that may have added one of them; 0: none.
-        is_active: operations need a look at the gate at all.
-        heard_at: when the placement leader last confirmed the table, in monotonic seconds.
-        sure_until: the copy is in doubt from this monotonic time on, unless `trust_until` is called again.
-        listeners: called when permissions may have changed, also by time.
-        version_of: the version that the node with this proof uses; None: this node cannot learn it.
+        enabled: Whether access control is on.
+        revoked: The revoked certificates, which are refused even while access control is off.
+        revoked_version: The latest table version that may have added a revocation, or 0 if none has.
+        is_active: Whether operations need to consult the authorizer at all.
+        heard_at: When the placement leader last confirmed the table, in monotonic seconds.
+        sure_until: The monotonic time from which the copy is in doubt, unless `trust_until` is called again.
+        listeners: Callbacks that run when permissions may have changed, including through the passage of
+            time.
+        version_of: Returns the table version of the node with the given proof, or None if this node cannot
+            learn it.
     """
 
     def __init__(self, table: AccessTable | None, audit: AuditLog | None = None) -> None:
-        """table: None if this node has no copy."""
+        """Starts with `table`, which is None if this node has no copy yet."""
         self.audit = audit
         self.is_known = asyncio.Event()
         self.heard_at = -math.inf
@@ -129,7 +135,7 @@ class Gate:
             self.use(table)
 
     def use(self, table: AccessTable) -> None:
-        """Applies another version."""
+        """Switches to another version of the access table."""
         self.is_known.set()
         self._use(table)
 
@@ -152,12 +158,18 @@ class Gate:
         self.listeners.notify()
 
     def tick(self) -> None:
-        """Tells the listeners what has changed by time. Call it at least twice a second."""
+        """Notifies the listeners of expired tokens and closed namespaces.
+
+        Call this at least twice a second.
+        """
         if system.wall() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
             self._notify()
 
     def token_expiries(self) -> dict[str, float]:
-        """When the first lasting token of devices, and of users, expires or has just expired."""
+        """Returns the earliest expiry of long-lived tokens, for devices and for users.
+
+        Tokens that have just expired still count.
+        """
         if self._expiries is None:
             self._expiries = {
                 ("devices" if token.signs or token.device else "users", token.expires_ms)
@@ -170,35 +182,41 @@ class Gate:
     # ---- doubt ----
 
     def is_in_doubt(self) -> bool:
-        """Whether a change may have been missed, and the placement leader could still tell.
+        """Returns whether this node may have missed a change that the placement leader could still report.
 
-        It is so from the first moment after a pause of the process, before any timer has run.
+        This is true immediately after a pause of the process, before any timer has run.
         """
         return system.monotonic() >= self.sure_until
 
     @property
     def awaits_leader(self) -> bool:
-        """Whether the doubt has been noticed. A timer that is only late does not make the node unready."""
+        """Whether the node has noticed that its copy is in doubt.
+
+        A timer that is merely late does not count, so it does not make the node unready.
+        """
         return self.sure_until == -math.inf
 
     async def settled(self) -> None:
-        """Waits while the copy is in doubt, which access_sync.py limits. The listeners have run by then."""
+        """Waits until the copy is no longer in doubt and the listeners have run.
+
+        access_sync.py limits how long that can take.
+        """
         while self.is_in_doubt():
             self._has_settled.clear()
             await self._has_settled.wait()
 
     def trust_until(self, when: float) -> None:
-        """Sets `sure_until`."""
+        """Trusts the copy until the given monotonic time, and wakes the callers of `settled`."""
         self.sure_until = when
         self._has_settled.set()
 
     @property
     def needed_version(self) -> int:
-        """A node that checks callers in place of this one must have this version; 0: any."""
+        """The table version that a node needs to check callers on this node's behalf, or 0 for any."""
         return self.table.version if self.enabled else self.revoked_version
 
     async def reached(self, version: int) -> None:
-        """Waits for this version, or a later one. The listeners have run by then."""
+        """Waits until the table has at least this version and the listeners have run."""
         changed = asyncio.Event()
         self.listeners.add(changed.set)
         try:
@@ -211,7 +229,7 @@ class Gate:
     # ---- callers ----
 
     def identify(self, claim: Claim) -> Identity:
-        """Who this is. While access control is off, everybody may do everything."""
+        """Returns the identity behind a claim. While access control is off, everybody may do everything."""
         found = self._identities.get(claim)
         if found is None or not found.since <= system.wall() < found.until:
             if len(self._identities) >= REMEMBERED_MAX:
@@ -230,7 +248,8 @@ class Gate:
     def _by_name(self, name: str, device: str) -> Identity:
         found = self._as_device(name, device) if device else self._as_user(name)
         grants = found.grants
-        # A caller that has the document of its own name is that device. An administrator must stay in.
+        # A caller with the device permission is the device of that name, but an administrator must never be
+        # locked out.
         is_device = grants is not None and grants.is_device and not grants.is_admin
         if is_device and revocation_key(device or name) in self.revoked.keys:
             problem = f"device {device or name!r} is revoked: ask an administrator"
@@ -257,7 +276,7 @@ class Gate:
         return Identity(name, None, problem)
 
     def _as_device(self, name: str, device: str) -> Identity:
-        """name: of the user that the credential names, or ANONYMOUS."""
+        """Identifies a device. `name` is the user that the credential names, or ANONYMOUS."""
         user = self.table.user_of_device(device, "" if name == ANONYMOUS else name)
         if user is None:
             problem = f"the credential of device {device!r} belongs to no user: ask an administrator"
@@ -269,7 +288,7 @@ class Gate:
         return Identity(name, None, problem, device=device)
 
     def _is_shown(self, token: pb.ApiToken, claim: Claim) -> bool:
-        """Whether the claim proves this row, and is not revoked."""
+        """Returns whether the claim proves possession of the token and is not revoked."""
         if claim.sha256 is not None and not hmac.compare_digest(claim.sha256, token.sha256):
             return False
         if not token.signs:
@@ -301,7 +320,7 @@ class Gate:
         return self.restore is not None and bool(self.restore.whole_cluster)
 
     def closed(self, namespace: str, caller: str = "", *, for_backup: bool = False) -> HoldfastError | None:
-        """Why this node does not serve the namespace at present, whatever the caller's permissions.
+        """Returns an error if the namespace is closed regardless of permissions, or else None.
 
         The permissions of the local administrator are in no table, so they need no confirmation.
         """
@@ -343,7 +362,7 @@ class Gate:
         return (self.enabled or bool(self.revoked)) and not self.hears_leader
 
     def warnings(self) -> list[str]:
-        """What an operator should do something about."""
+        """Returns the warnings that an operator should act on."""
         closed = "the cluster" if self.awaits_restore else self.restore and ", ".join(self.restore.namespaces)
         found = (
             self.is_stale

@@ -1,8 +1,8 @@
-"""Whose a certificate is. `identify` decides it for every port, and for a node's own files.
+"""Determines who owns a certificate, for every port and for a node's own files.
 
-TLS has verified the chain before. `Trust.read` notes, once, what cannot change while a connection is open.
-`identify` adds what can: the members, the revoked keys and the time.
-See docs/operations/tls.md#certificate-identities.
+TLS has already verified the chain. `Trust.read` extracts, once, what cannot change while a connection is
+open. `identify` adds what can change: the members, the revoked keys and the time. See
+docs/operations/tls.md#certificate-identities.
 """
 
 from __future__ import annotations
@@ -31,13 +31,14 @@ class Certificate:
     """A verified certificate.
 
     Attributes:
-        keys: its own, then those of its CAs, then its issue: see `keys_of`.
-        common_name: the last one, as in etcd; empty if it has none.
-        hosts: the DNS names and IP addresses among its alternative names.
-        valid_until: when the first certificate of its chain expires.
-        ids: the nodes that its names cover, or ANY_NODE.
-        why_no_node, why_no_user: what it lacks for each, apart from names; empty: nothing.
-        device_uris: those of its alternative names that name a device.
+        keys: The certificate's own key, the keys of its CAs, and its issue, as `keys_of` returns them.
+        common_name: The last common name, as in etcd, or an empty string if there is none.
+        hosts: The DNS names and IP addresses among the alternative names.
+        valid_until: The earliest expiry in the chain.
+        ids: The ids of the nodes that the names cover, or ANY_NODE.
+        why_no_node: Why the certificate cannot belong to a node, names aside, or an empty string if it can.
+        why_no_user: Why the certificate cannot belong to a user, names aside, or an empty string if it can.
+        device_uris: The alternative names that name a device.
     """
 
     keys: tuple[str, ...]
@@ -51,14 +52,15 @@ class Certificate:
 
 
 class Holder(NamedTuple):
-    """Who has shown a certificate.
+    """The owner of a presented certificate.
 
     Attributes:
-        name: of a user, or NODE, or ANONYMOUS. JOINING: it would be a node, but no member fits.
-        problem: why it is neither a user nor a node, to follow "the certificate".
-        is_shut_out: nothing is served to it, with or without access control, and whatever token it has. A
-            JOINING one may still ask for its id.
-        device: the one that it names. If `name` is ANONYMOUS, its user is the one that covers this name.
+        name: A user name, NODE or ANONYMOUS, or JOINING for a node certificate that matches no member.
+        problem: Why the holder is neither a user nor a node, phrased to follow the words "the certificate".
+        is_shut_out: Whether all calls are refused, regardless of access control and of any token. A JOINING
+            holder may still ask for its id.
+        device: The device that the certificate names. If `name` is ANONYMOUS, the device belongs to the user
+            that covers its name.
     """
 
     name: str = ANONYMOUS
@@ -68,15 +70,23 @@ class Holder(NamedTuple):
 
 
 class Trust(NamedTuple):
-    """From a node's files and settings. The CAs: by key, when the last copy of each expires."""
+    """The node name patterns and CAs that a node trusts.
+
+    The two mappings give, for each CA key, the time at which its last certificate expires.
+    """
 
     node_names: Sequence[str]
     node_cas: Mapping[str, float]
     client_cas: Mapping[str, float]
 
     def read(self, decoded: Mapping[str, Any], chain: Sequence[Fields]) -> Certificate | None:
-        """decoded: by `ssl`. chain: starts with the certificate. None: it has none of these CAs."""
-        # The nearest CA decides, so one that is below the nodes' CA cannot issue nodes.
+        """Builds a `Certificate`, or returns None if the chain contains no trusted CA.
+
+        Args:
+            decoded: The leaf certificate as `ssl` decodes it.
+            chain: The verified chain, starting with the leaf.
+        """
+        # The nearest CA decides, so a client CA below the nodes' CA cannot issue node certificates.
         ca = next((c.key for c in chain if c.key in self.node_cas or c.key in self.client_cas), None)
         if ca is None:
             return None
@@ -103,7 +113,10 @@ class Trust(NamedTuple):
         )
 
     def end_of(self, fields: Fields) -> float:
-        """When a certificate expires. A CA that was renewed with its key lasts as long as its last copy."""
+        """Returns when a certificate expires.
+
+        A CA that was renewed with the same key lasts as long as its latest certificate.
+        """
         return max(fields.valid_until, self.node_cas.get(fields.key, 0), self.client_cas.get(fields.key, 0))
 
     def _ids(self, names: Sequence[str]) -> frozenset[int]:
@@ -120,7 +133,7 @@ class Trust(NamedTuple):
 
 
 def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revoked) -> Holder:
-    """members: their advertised addresses, by id."""
+    """Returns the holder of a certificate. `members` maps node ids to their advertised addresses."""
     if key := revoked.find(certificate.keys):
         return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
     if system.wall() > certificate.valid_until:
@@ -146,7 +159,10 @@ def _as_named(name: str) -> Holder:
 
 
 def _as_device(uris: Sequence[str]) -> Holder:
-    """The common name never counts, not even if the URI is wrong: it might give more."""
+    """Identifies a device by the URI in its certificate.
+
+    The common name is ignored even if the URI is invalid, because it might grant more permissions.
+    """
     user, device = named_in(uris[0])
     if problem := "there are several" if len(uris) > 1 else name_problem(device, user):
         return Holder(problem=f"needs one URI {URI_START}USER:DEVICE, but {problem}")
@@ -168,7 +184,7 @@ def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
 
 
 def covers(hosts: Collection[str], address: str) -> bool:
-    """Whether these names are valid for HOST:PORT. A wildcard matches the first label (RFC 6125)."""
+    """Returns whether the names are valid for HOST:PORT. A wildcard matches the first label (RFC 6125)."""
     host = host_of(address)
     if ip_address := _ip_address(host):
         return ip_address in hosts
@@ -176,12 +192,12 @@ def covers(hosts: Collection[str], address: str) -> bool:
 
 
 def host_of(address: str) -> str:
-    """Of HOST:PORT, as certificates name it."""
+    """Returns the host of HOST:PORT in the form that certificates use."""
     return address.rpartition(":")[0].strip("[]").rstrip(".").lower()
 
 
 def _ip_address(text: str) -> str:
-    """In its shortest form; empty if it is none."""
+    """Returns the shortest form of an IP address, or an empty string if the text is not one."""
     try:
         return str(ipaddress.ip_address(text))
     except ValueError:

@@ -1,9 +1,9 @@
-"""What one caller may do, in the form in which it is checked for every operation.
+"""A caller's permissions, in the form in which they are checked for every operation.
 
-Permissions are about keys, also in hashed namespaces. A range must lie within one granted prefix.
+Permissions apply to keys, even in hashed namespaces. A range must lie within one granted prefix.
 
-A job runs with a worker's permissions. So only the administrators of a namespace may write the keys of its
-jobs. No role can grant that to others.
+A job runs with a worker's permissions, so only the administrators of a namespace may write the keys of its
+jobs. No role can grant that to anyone else.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ class KeyRights(NamedTuple):
     write: tuple[bytes, ...] = ()
 
     def permit_all(self, ops: Iterable[object], skip: int) -> bool:
-        """Whether all are valid and permitted. Quick for gets and plain puts. skip: see `lacking`."""
+        """Returns whether all operations are valid and permitted.
+
+        Gets and plain puts take a fast path. `skip` is the number of bytes that precede the key in a place.
+        """
         read, write = self
         if b"" in read and b"" in write:
             return True
@@ -56,9 +59,9 @@ class KeyRights(NamedTuple):
         return True
 
     def lacking(self, op: Op, skip: int) -> str:
-        """The permission that the operation lacks, "read" or "write"; '': none.
+        """Returns the permission that is missing for the operation: "read", "write" or "".
 
-        skip: how many bytes of a place come before its key.
+        `skip` is the number of bytes that precede the key in a place.
         """
         if op.txn is not None:
             compares, then, otherwise = op.txn
@@ -76,12 +79,15 @@ class KeyRights(NamedTuple):
 
 
 def covers(prefixes: tuple[bytes, ...], keys: KeyRange) -> bool:
-    """Whether one of the prefixes contains all the keys."""
+    """Returns whether one of the prefixes contains the whole range."""
     return any(keys.is_empty() or KeyRange.of_prefix(prefix).covers(keys) for prefix in prefixes)
 
 
 def keys_of(op: Op, skip: int) -> KeyRange:
-    """A range that contains every key that an operation other than a transaction can touch."""
+    """Returns a range that contains every key the operation can touch.
+
+    The operation must not be a transaction.
+    """
     if op.range is None:
         return KeyRange(op.key[skip:], op.key[skip:] + b"\0")
     if not skip or op.range.is_empty():
@@ -93,7 +99,11 @@ def keys_of(op: Op, skip: int) -> KeyRange:
 
 
 class Grants:
-    """A caller's permissions, with its name filled in. device: the document that DEVICE gives it."""
+    """A caller's permissions, with its name substituted into the prefixes.
+
+    Attributes:
+        device: The device whose document the DEVICE permission gives access to.
+    """
 
     __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "rights")
 
@@ -134,7 +144,7 @@ class Grants:
 
     @property
     def is_device(self) -> bool:
-        """In any namespace."""
+        """Whether the caller has the device permission in any namespace."""
         return any(permission == DEVICE for permission, _, _ in self.rights)
 
     def is_device_in(self, namespace: str) -> bool:
@@ -145,11 +155,11 @@ class Grants:
         return is_granted and namespace != JOBS_NAMESPACE
 
     def may_count(self, namespace: str) -> bool:
-        """Whether it may see the sizes and rates of the namespace and its queues."""
+        """Returns whether the caller may see the sizes and rates of the namespace and its queues."""
         return self.may_monitor or b"" in self.to_keys(namespace).read or self.consumes(namespace)
 
     def sees(self, namespace: str) -> bool:
-        """Whether it may learn that the namespace exists, and where its shards are."""
+        """Returns whether the caller may learn that the namespace exists and where its shards are."""
         return (
             self.may_monitor
             or any(self.to_keys(namespace))

@@ -45,19 +45,23 @@ _MESSAGES: Final[dict[str, Any]] = {
 }  # fmt: skip
 
 Rows = Mapping[str, bytes]
-"""In a change, an empty value deletes its row."""
+"""Encoded rows by key. In a change, an empty value deletes its row."""
 
 
 def awaiting_restore(*, founder_only: bool) -> Rows:
-    """Closes a new cluster until a backup is restored. founder_only: it has FIRST_RIGHTS meanwhile."""
+    """Returns the rows that keep a new cluster closed until a backup is restored.
+
+    `founder_only` means that the cluster has `FIRST_RIGHTS` until then.
+    """
     return {RESTORE: backup_pb2.Restore(whole_cluster=True, founder_only=founder_only).SerializeToString()}
 
 
 class AccessTable(NamedTuple):
-    """See the module docstring.
+    """One immutable version of the access table.
 
     Attributes:
-        recent: the keys of the latest changes, newest last. Not replicated: it only keeps updates small.
+        recent: The keys of the latest changes, newest last. They only keep updates small, and are not
+            replicated.
     """
 
     version: int = 1
@@ -65,7 +69,7 @@ class AccessTable(NamedTuple):
     recent: tuple[tuple[str, ...], ...] = ()
 
     def changed(self, rows: Rows) -> AccessTable:
-        """The next version."""
+        """Returns the next version of the table, with `rows` applied."""
         after = {**self.rows, **rows}
         for key, value in rows.items():
             if not value:
@@ -73,7 +77,7 @@ class AccessTable(NamedTuple):
         return AccessTable(self.version + 1, after, (*self.recent, tuple(rows))[-RECENT_MAX:])
 
     def since(self, version: int) -> Rows | None:
-        """What has changed after a version. None: that is not known."""
+        """Returns the rows that changed after `version`, or None if they are not known."""
         count = self.version - version
         if not version or not 0 <= count <= len(self.recent):
             return None
@@ -88,31 +92,31 @@ class AccessTable(NamedTuple):
         return Revoked(self.each(REVOKED))
 
     def get(self, kind: str, name: str = "") -> Any:
-        """The message of a row, or None."""
+        """Returns the decoded row, or None if there is no such row."""
         if kind == ROLE and name in BUILT_IN_ROLES:
             return BUILT_IN_ROLES[name]
         data = self.rows.get(kind + name)
         return None if data is None else _MESSAGES[kind].FromString(data)
 
     def each(self, kind: str) -> Iterator[Any]:
-        """The messages of one kind, in no order."""
+        """Yields the decoded rows of one kind, in no particular order."""
         if kind == ROLE:
             yield from BUILT_IN_ROLES.values()
         decode = _MESSAGES[kind].FromString
         yield from (decode(data) for key, data in self.rows.items() if key.startswith(kind))
 
     def user_of(self, name: str) -> pb.User | None:
-        """The user of this name, or else the longest one with `*` that covers it."""
+        """Returns the user with this name, or else the longest wildcard user that covers it."""
         return self._covering(name) if USER_NAME.fullmatch(name) else None
 
     def user_of_device(self, device: str, user: str = "") -> pb.User | None:
-        """The user that a device's credential names, or else the one that covers the device's name."""
+        """Returns the user that a device's credential names, or else the user that covers `device`."""
         if name_problem(device, user):
             return None
         return self.user_named(user) if user else self._covering(device)
 
     def user_named(self, name: str) -> pb.User | None:
-        """As `user_of`, but the name may be that of a user with `*`."""
+        """Looks up a user like `user_of`, but also accepts the name of a wildcard user."""
         user: pb.User | None = self.get(USER, name)
         return self.user_of(name) if user is None else user
 
@@ -123,10 +127,10 @@ class AccessTable(NamedTuple):
         return user
 
     def rights_of(self, user: pb.User) -> list[pb.Right]:
-        """Of all its roles."""
+        """Returns the permissions of all the user's roles."""
         roles = (self.get(ROLE, name) for name in user.roles)
         return [right for role in roles if role is not None for right in role.rights]
 
     def device_rights_of(self, user: pb.User) -> list[pb.Right]:
-        """All that a credential of the user has if it names a device."""
+        """Returns the user's device permissions, which are all that a device's credential gets."""
         return [right for right in self.rights_of(user) if right.permission == DEVICE]

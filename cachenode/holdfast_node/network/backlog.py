@@ -1,10 +1,10 @@
-"""The input of one connection that has waited through a pause of the node.
+"""The input that has accumulated on one connection during a pause of the node.
 
-A backlog may end with the cancellation of a request at its start. So the connection's requests do not start
-until it has been read. If it has filled the receive buffer, more of it waits in the sender's kernel, and it
-lasts until the socket falls silent.
+The end of a backlog may cancel a request at its start, so the connection's requests do not start until the
+whole backlog has been read. If it has filled the receive buffer, more of it waits in the sender's kernel, and
+it lasts until the socket falls silent.
 
-Input carries a *mark*: see pauses.py.
+Input carries a *mark*, which pauses.py explains.
 """
 
 from __future__ import annotations
@@ -23,18 +23,21 @@ from holdfast_node.network.pacer import Pacer
 HUNG_UP: Final = -math.inf
 """The mark of input whose sender has hung up during a pause. No timeout is long enough for it."""
 FULL_BYTES: Final = 32 * limits.KIB
-"""This much unread input may have filled the receive buffer, which also counts the overhead of packets."""
+"""The amount of unread input that may have filled the receive buffer.
+
+The buffer also counts the overhead of packets.
+"""
 SILENCE_S: Final = 0.05
 CHECKS_MAX: Final = 10
 """A sender that never falls silent holds up its requests for only this many intervals of SILENCE_S."""
 
 
 class Backlog:
-    """Tracks which input is old, and holds work back until that has been read.
+    """Tracks which input is old, and holds work back until that input has been read.
 
     Attributes:
-        mark: of the input that is being handled.
-        is_unread: some of the backlog may not have been read yet.
+        mark: The mark of the input that is being handled.
+        is_unread: Whether part of the backlog may still be unread.
     """
 
     __slots__ = (
@@ -52,7 +55,10 @@ class Backlog:
         self._timer: asyncio.TimerHandle | None = None
 
     def begin(self, mark: float, buffered_bytes: int) -> None:
-        """Marks the input that is waiting after a pause. buffered_bytes: read, but not handled yet."""
+        """Marks the input that is waiting after a pause.
+
+        `buffered_bytes` counts the input that has been read but not yet handled.
+        """
         is_marked = self.is_unread or self._left_bytes or buffered_bytes
         self._left_bytes = buffered_bytes + operating_system.unread_bytes(self._socket)
         has_hung_up = operating_system.is_closed_by_peer(self._socket)
@@ -83,7 +89,7 @@ class Backlog:
             self.end()
 
     def has_input(self) -> bool:
-        """Whether data or the end of the input waits in the socket."""
+        """Returns whether the socket has unread data or has been closed by the peer."""
         has_data = operating_system.unread_bytes(self._socket) > 0
         return has_data or operating_system.is_closed_by_peer(self._socket)
 

@@ -1,7 +1,7 @@
-"""The certificate of a node: checks it, follows its files, and tells the ports whose other certificates are.
+"""Validates and reloads a node's certificate, and identifies the certificates of others.
 
-access/identity.py has the rules. A node applies them to its own files before it uses them, so a mistake shows
-where it was made and never replaces files that work.
+The rules are in access/identity.py. A node applies them to its own files before it uses them, so a mistake
+shows up where it was made and never replaces files that work.
 """
 
 from __future__ import annotations
@@ -55,10 +55,11 @@ class _Loaded(NamedTuple):
 
 
 class NodeCertificates:
-    """See the module docstring. Implements holdfast_raft.transport.tls.PeerTls.
+    """The TLS state of a node. Implements holdfast_raft.transport.tls.PeerTls.
 
     Attributes:
-        members, revoked: as `identify` takes them. The node keeps them current.
+        members: The advertised address of each member, by id. The node keeps this current.
+        revoked: The revoked certificates. The node keeps this current too.
     """
 
     def __init__(self, config: Config) -> None:
@@ -70,11 +71,11 @@ class NodeCertificates:
         self.dials_tls = tls.mode != "allow"
         self.members: Mapping[int, str] = {}
         self.revoked = Revoked()
-        self._loaded: _Loaded  # replaced as a whole: a thread reloads it
+        self._loaded: _Loaded  # replaced as a whole, because a thread reloads it
         self._tried: tuple[Pem | None, str] = None, ""
         self._in_use: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
         self._issuers = VerifiedIssuers()
-        self._logged_at: dict[int, float] = {}  # by OpenSSL's code of the cause
+        self._logged_at: dict[int, float] = {}  # by OpenSSL's verification error code
         try:
             files = Tls(tls.ca_file, tls.cert_file, tls.key_file)
             self._files = CredentialFiles(files, self._adopt, tls.client_ca_file)
@@ -112,7 +113,10 @@ class NodeCertificates:
         )
 
     def try_grpc(self, name: str, pem: Pem, serving: ssl.SSLContext, host: str) -> None:
-        """Raises CredentialsError. Rejected files come here twice a second, so the result is kept."""
+        """Checks that gRPC can connect with the certificate, and raises CredentialsError if not.
+
+        The result is cached, because rejected files are tried again twice a second.
+        """
         try:
             if self._tried[0] != pem:
                 self._tried = pem, try_grpc(pem, serving, host)
@@ -127,7 +131,7 @@ class NodeCertificates:
             )
 
     async def follow_files(self, changed: Callable[[], None]) -> None:
-        """Uses the files again whenever they change, until it is cancelled."""
+        """Reloads the files whenever they change, until the task is cancelled."""
         logged = ""
         while True:
             await asyncio.sleep(RELOAD_S)
@@ -155,16 +159,16 @@ class NodeCertificates:
 
     @property
     def valid_until(self) -> float:
-        """When the certificate in use, its CA or that of the clients expires, in seconds since 1970."""
+        """The earliest expiry of the current certificate, its CA and the client CA, in Unix time."""
         return self._loaded.valid_until
 
     @property
     def reload_problem(self) -> str:
-        """Why the present files are not in use; empty if they are."""
+        """The reason why the files on disk are not in use, or an empty string if they are."""
         return self._files.problem
 
     def warnings(self) -> list[str]:
-        """What an operator should do something about."""
+        """Returns the warnings that an operator should act on."""
         unused = self.reload_problem and f"the new certificate files are not in use: {self.reload_problem}"
         revoked = self.revoked.find(self.own.keys) and "the certificate is revoked: replace it"
         return [text for text in (self._expiry_warning(), unused, revoked) if text]
@@ -198,7 +202,7 @@ class NodeCertificates:
         return failures.explain(problem)
 
     def log_refusal(self, peer: str, problem: ssl.SSLCertVerificationError) -> None:
-        """A client's handshake has failed. Its alert has less detail than this."""
+        """Logs why a client's handshake failed, in more detail than the TLS alert gives."""
         now = system.monotonic()
         if now >= self._logged_at.get(problem.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
             self._logged_at[problem.verify_code] = now
@@ -224,7 +228,7 @@ class NodeCertificates:
         return self._in_use[digest]
 
     def holder(self, certificate: Certificate) -> Holder:
-        """Whose the certificate of a caller is at present."""
+        """Identifies a certificate's holder, using the current members and revocations."""
         return identify(certificate, self.members, self.revoked)
 
     def objection(self, certificate: Certificate, hello: Hello) -> str:
@@ -232,7 +236,10 @@ class NodeCertificates:
         return found and f"the certificate of node {hello.node} {found}"
 
     def _mismatch(self, certificate: Certificate, node: int, address: str) -> str:
-        """Why it is not the certificate of this node at this address. node 0: its id is not known."""
+        """Returns why the certificate does not fit the node and address, or "" if it does.
+
+        `node` is 0 if the node's id is unknown.
+        """
         ids = [node] if node else self.members or certificate.ids
         holder = identify(certificate, dict.fromkeys(ids, address), self.revoked)
         if holder.name == NODE:
@@ -256,13 +263,13 @@ def _fields_of(chain: Chain) -> list[x509.Fields]:
 
 
 def _ends(bundle: bytes | None) -> dict[str, float]:
-    """By key: when the last certificate with it expires."""
+    """Returns the latest expiry for each key in a certificate bundle."""
     found = sorted((fields.valid_until, fields.key) for _, fields in x509.fields_in(bundle or b""))
     return {key: until for until, key in found}
 
 
 def _end_above(anchor: x509.Fields, pem: Pem) -> float:
-    """When the first CA above the anchor expires. Clients may trust only one of those."""
+    """Returns the earliest expiry of the CAs above the anchor. Clients may trust only one of those CAs."""
     rest, until = [fields for _, fields in x509.fields_in(pem.ca or b"")], float("inf")
     while anchor.issuer != anchor.subject and (issuers := [ca for ca in rest if ca.subject == anchor.issuer]):
         anchor = max(issuers, key=lambda ca: ca.valid_until)

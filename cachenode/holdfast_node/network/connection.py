@@ -1,8 +1,8 @@
-"""One accepted connection of a client: TLS, which protocol it speaks, and when it ends.
+"""An accepted client connection: TLS, protocol detection and closing.
 
-Its first bytes decide between HTTP/2, HTTP/1.1 and the direct path. Input is handled only while its pacer has
-time; otherwise the connection stops reading until it is its turn. It also stops while a client of gRPC takes
-no output, because nearly every frame of HTTP/2 can cause an answer.
+The first bytes decide between HTTP/2, HTTP/1.1 and the direct path. Input is handled only while the pacer has
+time; otherwise the connection stops reading until its turn comes. It also stops reading while a gRPC client
+reads no output, because nearly every HTTP/2 frame can cause a response.
 """
 
 from __future__ import annotations
@@ -38,26 +38,33 @@ log = logging.getLogger(__name__)
 
 AGE_GRACE_S: Final = 60.0
 DISCARDED_BYTES_MAX: Final = limits.MIB
-"""Of input after `close`. A client that sends more is not waiting for the last responses."""
-DISCARDED_UPLOAD_BYTES_MAX: Final = 4 * limits.MESSAGE_BYTES_MAX
-"""The same for HTTP/1.1, whose clients often send all of a refused body before they read the refusal."""
-ENCRYPTED_BYTES: Final = 64 * limits.KIB
-"""Output is encrypted in parts, because the buffer of TLS keeps the largest size that it has had."""
+"""The most input that is discarded after `close`.
 
-# All connections read into one buffer. A read of gRPC has at most some hundred calls, so it ends in a few ms.
+A client that sends more is not waiting for its last responses.
+"""
+DISCARDED_UPLOAD_BYTES_MAX: Final = 4 * limits.MESSAGE_BYTES_MAX
+"""The most input that an HTTP/1.1 connection discards after `close`.
+
+These clients often send the whole body of a refused request before they read the refusal.
+"""
+ENCRYPTED_BYTES: Final = 64 * limits.KIB
+"""The chunk size for encrypting output, which matters because the TLS buffer never shrinks."""
+
+# All connections read into one buffer. A gRPC read contains at most a few hundred calls, so it is handled in
+# a few milliseconds.
 _BUFFER: Final = memoryview(bytearray(256 * limits.KIB))
 _FOR_GRPC: Final = _BUFFER[: 32 * limits.KIB]
 _FOR_WAITING: Final = _BUFFER[: 2 * limits.KIB]
 
 
 class Connection(asyncio.BufferedProtocol):
-    """See the module docstring.
+    """Connects a client's socket to the handler of its protocol, through TLS if necessary.
 
     Attributes:
-        credentials: what the socket and TLS show of the client.
-        node_secret: the latest that the client has sent.
-        is_full: the socket takes no more output at present.
-        backlog: its input that has waited through a pause of the node.
+        credentials: What the socket and TLS reveal about the client.
+        node_secret: The latest node secret that the client has sent.
+        is_full: Whether the socket currently accepts no more output.
+        backlog: The input that has waited through a pause of the node.
     """
 
     def __init__(
@@ -68,7 +75,11 @@ class Connection(asyncio.BufferedProtocol):
         age_s: float,
         lost: Callable[[Connection], None],
     ) -> None:
-        """age_s: when the client is asked to connect again, so that its certificate is checked again."""
+        """Sets up the connection.
+
+        After about `age_s` seconds the client is asked to reconnect, so that its certificate is checked
+        again.
+        """
         self.credentials = Credentials(is_local=port.is_local)
         self.node_secret: str | None = None
         self.is_full = False
@@ -81,8 +92,8 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport
         self._tls = None if tls is None else TlsSession(tls, self._send)
         self._pacer: Pacer = port.pacer if tls is None else port.handshake_pacer
-        self._first = b""  # before the protocol is known
-        self._waiting = b""  # for the pacer
+        self._first = b""  # input received before the protocol is known
+        self._waiting = b""  # input that waits for the pacer
         self._silent_checks = self._unopened_checks = 0
         self._unsent_bytes = self._discarded_bytes = 0
         self._discarded_bytes_max = DISCARDED_BYTES_MAX
@@ -141,7 +152,7 @@ class Connection(asyncio.BufferedProtocol):
                 self.abort()
 
     def mark_waiting_input(self, mark: float) -> None:
-        """Called after a pause of the node. Everything that has arrived by now gets this mark."""
+        """Marks all input that has arrived so far. The server calls this after a pause of the node."""
         if not (self._is_closed or self._has_eof):
             self.backlog.begin(mark, len(self._waiting))
 
@@ -164,7 +175,7 @@ class Connection(asyncio.BufferedProtocol):
                 return
             if self._tls.chain is not None:
                 self._take_certificate(self._tls.chain)
-                self._tls.chain = None  # it takes some KB
+                self._tls.chain = None  # it occupies several KB
         if self.grpc is not None:
             self.grpc.receive(data)
         elif self.direct is not None:
@@ -175,7 +186,7 @@ class Connection(asyncio.BufferedProtocol):
             self._open(self._first + data)
 
     def _open(self, first: bytes) -> None:
-        """Chooses the protocol once its first bytes have come."""
+        """Chooses the protocol once the first bytes have arrived."""
         port, self._first = self._port, first
         if len(first) < len(PREFACE_START):
             return
@@ -211,7 +222,11 @@ class Connection(asyncio.BufferedProtocol):
         return self.http1 is not None
 
     def _on_close_notify(self) -> None:
-        """TLS has ended the input. It comes again for any further bytes, which nothing would take."""
+        """Handles the end of the TLS input.
+
+        TLS reports the end again for any further bytes. Nothing would consume those, so the connection is
+        then aborted.
+        """
         if self._has_close_notify:
             self.abort()
         elif not self.eof_received():
@@ -240,7 +255,10 @@ class Connection(asyncio.BufferedProtocol):
             self._port.expiring_clients.note_renewed(name)
 
     def review(self, ended_proofs: Collection[bytes]) -> None:
-        """Ends the connection if its client is no longer who it was. Its next one is told the cause."""
+        """Aborts the connection if the client's identity has changed.
+
+        The client learns the cause on its next connection.
+        """
         certificates, known = self._port.certificates, self.credentials
         if certificates is not None and known.certificate is not None:
             holder = certificates.holder(known.certificate)
@@ -254,7 +272,7 @@ class Connection(asyncio.BufferedProtocol):
     # ---- output ----
 
     def write(self, data: bytes, /) -> None:
-        """Encrypts and sends."""
+        """Sends data, encrypting it if the connection uses TLS."""
         if data and not (self._is_closed or self._transport.is_closing()):
             if self._tls is None:
                 self._transport.write(data)
@@ -263,7 +281,7 @@ class Connection(asyncio.BufferedProtocol):
                     self._tls.write(data[start : start + ENCRYPTED_BYTES])
 
     def _send(self, data: bytes) -> None:
-        # An answered handshake does not wait behind new ones again. Its client would give up meanwhile.
+        # Once a handshake has been answered, it must not queue behind new ones, or its client would give up.
         self._pacer = self._port.pacer
         if not self._transport.is_closing():
             self._transport.write(data)
@@ -292,11 +310,12 @@ class Connection(asyncio.BufferedProtocol):
     # ---- the end ----
 
     def check(self) -> None:
-        """Ends the connection if its client is gone or stuck. Called every `limits.CHECK_S`.
+        """Ends the connection if its client is gone or stuck.
 
-        It counts checks, not seconds, so a pause of this process blames no client.
+        This runs every `limits.CHECK_S`. It counts checks rather than seconds, so that no client is blamed
+        for a pause of this process.
         """
-        if not self.credentials.peer or self._transport.is_closing():  # it has no transport, or soon none
+        if not self.credentials.peer or self._transport.is_closing():  # the transport is missing or closing
             return
         now = system.wall()
         if now >= self._warn_from:
@@ -333,7 +352,10 @@ class Connection(asyncio.BufferedProtocol):
             http1.check()
 
     def _takes_output(self) -> bool:
-        """Whether the backlog has shrunk since the last check. A slow client gets a ping only after it."""
+        """Returns whether the unsent output has shrunk since the last check.
+
+        A ping cannot show that a slow client is alive, because it queues behind that output.
+        """
         before = self._unsent_bytes
         in_kernel = operating_system.unsent_bytes(self._transport.get_extra_info("socket"))
         self._unsent_bytes = self.unwritten_bytes() + in_kernel
@@ -347,7 +369,10 @@ class Connection(asyncio.BufferedProtocol):
         return self.grpc.is_busy if self.grpc else not (self.direct or self._is_closed)
 
     def may_have_old_requests(self) -> bool:
-        """Whether it was open during a pause of this node. If so, asks the client to connect again."""
+        """Returns whether the connection was open during a long pause of this node.
+
+        If it was, the client is also asked to reconnect.
+        """
         if is_affected := self._port.pauses.affects(self._accepted_at):
             asyncio.get_running_loop().call_soon(self.say_goodbye)
         return is_affected
@@ -390,7 +415,10 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.abort()
 
     def connection_lost(self, _: Exception | None) -> None:
-        """Freeing thousands of TLS sessions in one pass would take long enough for an election."""
+        """Releases the connection, through the pacer if it uses TLS.
+
+        Freeing thousands of TLS sessions in one pass would take long enough to cause an election.
+        """
         if self._timer is not None:
             self._timer.cancel()
         self._is_closed, self.is_full = True, False
@@ -406,14 +434,14 @@ class Connection(asyncio.BufferedProtocol):
     def _release(self) -> None:
         self._is_closed, self.is_full = True, False
         speaker = self.grpc or self.direct or self.http1
-        self.grpc = self.direct = self.http1 = self._tls = None  # cycles
+        self.grpc = self.direct = self.http1 = self._tls = None  # breaks reference cycles
         self.backlog.close()
         if speaker is not None:
             speaker.on_lost()
 
 
 def _peer(address: Any) -> str:
-    """As gRPC writes it."""
+    """Formats a peer address as gRPC does."""
     if not isinstance(address, tuple):
         return "unix:"
     host, port = address[:2]

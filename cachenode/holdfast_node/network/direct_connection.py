@@ -1,6 +1,6 @@
 """A connection of the direct path: Cache.Stream without gRPC. See docs/design/direct-path.md.
 
-Whatever is wrong with a connection, it is closed. Its client continues on gRPC, which names the cause.
+Any error closes the connection. The client then continues over gRPC, which reports the cause.
 """
 
 from __future__ import annotations
@@ -30,12 +30,15 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 
 UNCOUNTED_BYTES: Final = 16 * limits.KIB
-"""Unread input up to this size is not counted. The limit on connections bounds its sum."""
+"""Unread input up to this size does not count against the memory budget.
+
+The connection limit bounds its total.
+"""
 LENGTH_BYTES: Final = len(framed(b""))
 
 
 class AcceptedDirect(DirectConnection):
-    """The node's side. It runs the handler in a task, which ends with the connection."""
+    """The node's side of a direct connection. It runs the handler in a task that ends with the connection."""
 
     def __init__(self, socket: Socket, transport: asyncio.Transport, port: Port) -> None:
         super().__init__()
@@ -62,7 +65,7 @@ class AcceptedDirect(DirectConnection):
             await port.direct(None, call)
 
     async def _open(self) -> Credentials:
-        """Reads the first message. Raises ConnectionError."""
+        """Reads the client's credentials from the first message, or raises ConnectionError."""
         first = await self.read(limits.HEADER_BYTES_MAX)
         if first is EOF or not first.startswith(OPENING):
             raise ConnectionError("not a client of the direct path")
@@ -74,7 +77,7 @@ class AcceptedDirect(DirectConnection):
         return self._socket.credentials._replace(authorization=authorization or None)
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Takes decrypted bytes."""
+        """Buffers decrypted input and counts it against the memory budget."""
         self._stalled_checks = 0
         self._marks.add(len(data), self._socket.backlog.mark)
         self.data_received(data)  # type: ignore[arg-type]  # it only appends them
@@ -97,7 +100,7 @@ class AcceptedDirect(DirectConnection):
         self._socket.write(data)
 
     def evict(self) -> None:
-        """The node has no memory for its frame."""
+        """Closes the connection because the node has no memory for its frame."""
         self._port.received.hold(self, 0)
         self.cancel()
 
@@ -114,9 +117,9 @@ class AcceptedDirect(DirectConnection):
             self._send(framed(wire.GOODBYE))
 
     def on_lost(self) -> None:
-        """The socket is closed."""
+        """Releases the buffer and cancels the handler after the socket has closed."""
         self._port.received.hold(self, 0)
         self.connection_lost(None)
         self.task.cancel()
-        self._call = None  # a cycle
-        del self.task  # another one, through the traceback of its cancellation
+        self._call = None  # breaks a reference cycle
+        del self.task  # breaks another cycle, through the traceback of the cancellation

@@ -41,9 +41,12 @@ from holdfast_node.web.exchange import OFF
 WRITE_AHEAD_BYTES: Final = 16 * limits.KIB
 """A handler may continue while its stream has less than this to send."""
 UNCOUNTED_BYTES: Final = limits.KIB
-"""A request up to this size is not counted. The limit on calls bounds their sum."""
+"""A request up to this size does not count against the memory budget. The call limit bounds their total."""
 CANCELLED_S: Final = limits.TIMEOUT_MS_DEFAULT / 1000
-"""A quick method keeps the request of a cancelled call. It is counted until its answer, at most this long."""
+"""The longest time for which a cancelled call's request counts against the memory budget.
+
+A quick method keeps the request until it responds, even if the call is cancelled.
+"""
 
 _PREFIX: Final = struct.Struct(">BI")  # whether the message is compressed, and its length
 _HEAD: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
@@ -59,13 +62,13 @@ _PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
 
 class Writer(Protocol):
-    """A call or an HTTP exchange that waits for room for its response."""
+    """A call or HTTP exchange that is waiting to send more of its response."""
 
     def wake_writer(self) -> None: ...
 
 
 class Owner(Protocol):
-    """The connection of a call: grpc_connection.py."""
+    """The connection that a call belongs to, implemented in grpc_connection.py."""
 
     h2: Http2
     port: Port
@@ -78,7 +81,10 @@ class Owner(Protocol):
 
 
 def timeout_of(header: bytes) -> float | None:
-    """The seconds of a grpc-timeout. None: it is malformed; grpcio ignores such a header too."""
+    """Parses a grpc-timeout header into seconds.
+
+    Returns None for a malformed header, which grpcio ignores too.
+    """
     digits = header[:-1]
     if digits.isdigit() and len(digits) <= 16 and header[-1] in _UNIT_S:
         return int(digits) * _UNIT_S[header[-1]]
@@ -86,7 +92,7 @@ def timeout_of(header: bytes) -> float | None:
 
 
 class GrpcCall(Call, Divisible):
-    """See the module docstring. It is its own `Call.stream`."""
+    """A gRPC call on one HTTP/2 stream. A streaming call acts as its own `Call.stream`."""
 
     __slots__ = (
         "_buffer",
@@ -151,7 +157,7 @@ class GrpcCall(Call, Divisible):
             owner.socket.backlog.hold(partial(self.start, data))
             return
         owner.port.methods.start(self.method, data, self)
-        if self.timeout_s is not None and not self.method.is_quick:  # a quick one keeps its deadline itself
+        if self.timeout_s is not None and not self.method.is_quick:  # quick methods enforce their own
             left_s = self.began + min(self.timeout_s, 1e8) - owner.port.now()
             self._timer = asyncio.get_running_loop().call_later(left_s, self._expire)
 
@@ -162,7 +168,7 @@ class GrpcCall(Call, Divisible):
     # ---- requests ----
 
     def on_data(self, data: bytes, is_last: bool, /) -> None:
-        """Takes a part of the request."""
+        """Handles a chunk of the request."""
         size, h2 = len(data), self._owner.h2
         self.is_complete = is_last
         if self._is_finished:
@@ -182,7 +188,7 @@ class GrpcCall(Call, Divisible):
                 self._start_if_complete()
 
     def _append(self, data: bytes) -> bool:
-        """Returns whether there is memory for it."""
+        """Buffers data, and returns whether the node has memory for it."""
         if self._buffer is None:
             self._buffer = bytearray()
         self._buffer += data
@@ -204,7 +210,11 @@ class GrpcCall(Call, Divisible):
         self.refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
     def refuse(self, problem: HoldfastError) -> None:
-        """The refusal proves nothing about an earlier attempt of the gRPC client."""
+        """Fails the call with an error before it has run.
+
+        If the gRPC client is retrying, the outcome may be unknown, because the refusal proves nothing about
+        the earlier attempt.
+        """
         outcome = Outcome.UNKNOWN if self.is_repeated and self.method.refusal else Outcome.REFUSED
         self.fail(self._owner.port.methods.status_of(problem.under(outcome)))
 
@@ -230,12 +240,15 @@ class GrpcCall(Call, Divisible):
             return
         self._buffer = None
         if self._hold(len(data)):
-            if not self.method.gives_stream:  # it could keep its share for ever
+            if not self.method.gives_stream:  # a stream could hold the memory forever
                 self._owner.port.received.protect(self)
             self.start(data)
 
     def _message_end(self) -> int:
-        """Where the first message of the buffer ends; 0: it is not complete. Raises StatusError."""
+        """Returns where the first buffered message ends, or 0 if it is incomplete.
+
+        Raises StatusError if the message is malformed or too large.
+        """
         if self._buffer is None or len(self._buffer) < 5:
             return 0
         flag, size = _PREFIX.unpack_from(self._buffer)
@@ -246,7 +259,7 @@ class GrpcCall(Call, Divisible):
         return 5 + size if len(self._buffer) >= 5 + size else 0
 
     def _take(self, end: int) -> bytes:
-        """Removes the first message from the buffer. Raises StatusError."""
+        """Removes and returns the first buffered message, or raises StatusError."""
         if self._buffer is None:
             raise self._cut_off()  # the call has ended
         is_compressed, data = self._buffer[0], bytes(memoryview(self._buffer)[5:end])
@@ -277,7 +290,11 @@ class GrpcCall(Call, Divisible):
         return plain
 
     def _left_s(self) -> float:
-        """The caller's time. gRPC's C core keeps to the timeout of a service config, but does not send it."""
+        """Returns how many seconds the caller has left.
+
+        Without a timeout, a unary call gets the default deadline, because gRPC's C core enforces the timeout
+        of a service config but does not send it.
+        """
         if self.timeout_s is not None:
             return self.began + self.timeout_s - self._owner.port.now()
         return math.inf if self.method.gives_stream else self.deadline - self._owner.port.now()
@@ -293,7 +310,7 @@ class GrpcCall(Call, Divisible):
         return self._owner.port.methods.status_of(error(Reason.INVALID, message), code)
 
     async def read(self) -> Any:
-        """The next request of a stream, or EOF. Raises StatusError."""
+        """Returns the next request of a stream, or EOF. Raises StatusError for an invalid message."""
         self._in_a_row += 1
         if self._in_a_row > TURN_MESSAGES:
             self._in_a_row = 0
@@ -304,7 +321,7 @@ class GrpcCall(Call, Divisible):
                     raise self._cut_off()
                 return EOF
             self._send_head()  # some clients, such as Rust's tonic, wait for it before their first request
-            # All that the buffer has is a part of the next message. Small ones need no flush each.
+            # The buffer holds at most a part of the next message. Small messages do not each need a flush.
             if self._buffer or self._unconsumed > self._owner.port.window_bytes // 8:
                 self._consume()
             self._in_a_row = 0
@@ -333,7 +350,7 @@ class GrpcCall(Call, Divisible):
         await self.write(response.SerializeToString())  # `stream` is gone when the call has ended
 
     async def write(self, data: bytes, /) -> None:
-        """Sends one response of a stream. Returns when most of it has left."""
+        """Sends one response of a stream, and waits until most of it has left the buffer."""
         if self._queue(_PREFIX.pack(0, len(data)) + data):
             h2 = self._owner.h2
             if h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or h2.is_over:
@@ -350,10 +367,10 @@ class GrpcCall(Call, Divisible):
 
     async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:  # noqa: ARG002 - an interface
         if self._queue(data):
-            await self._block()  # also for a small one: the socket may be full
+            await self._block()  # even for a small chunk, because the socket may be full
 
     def _queue(self, data: bytes) -> bool:
-        """False: the call has ended."""
+        """Queues data for sending. Returns False if the call has ended."""
         if self._is_finished:
             return False
         owner = self._owner
@@ -375,14 +392,17 @@ class GrpcCall(Call, Divisible):
         return self._writable
 
     def wake_writer(self) -> None:
-        """Called after output has left, while this call is in `Owner.blocked`."""
+        """Resumes the blocked handler if enough of its output has been sent."""
         if self._owner.h2.queued_bytes(self._number) <= WRITE_AHEAD_BYTES:
             self._owner.blocked.pop(self, None)
             if self._writable is not None and not self._writable.done():
                 self._writable.set_result(None)
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
-        """Sends the response of a unary call, or the status. None: a stream has ended well. Idempotent."""
+        """Sends the response of a unary call, or an error status.
+
+        An `outcome` of None ends a stream successfully. This method is idempotent.
+        """
         if self.held_bytes:
             self._drop_input()
         if self._is_finished:
@@ -430,9 +450,11 @@ class GrpcCall(Call, Divisible):
     # ---- the end ----
 
     def check(self, *, is_full: bool, is_held_up: bool) -> None:
-        """Ends a call whose client has stopped in the middle of a request, or takes no response.
+        """Ends the call if the client has stalled in mid-request or does not read the response.
 
-        is_full: the socket takes no output. is_held_up: the client may be unable to send the request.
+        Args:
+            is_full: Whether the socket accepts no more output.
+            is_held_up: Whether the client may be unable to send the request.
         """
         if self._is_finished:
             before, self._queued = self._queued, self._owner.h2.queued_bytes(self._number)
@@ -449,7 +471,7 @@ class GrpcCall(Call, Divisible):
                 self.refuse(error(Reason.DEADLINE, message))
 
     def on_close(self) -> None:
-        """The stream has ended: the response has left, or the client has cancelled the call."""
+        """Cleans up after the response has been sent or the client has cancelled the call."""
         self._is_finished = True
         self._owner.port.calls.open -= 1
         if self._timer is not None:
@@ -459,7 +481,7 @@ class GrpcCall(Call, Divisible):
             self._owner.port.calls.streaming -= 1
             self._owner.blocked.pop(self, None)
             self._drop_input()
-            del self.stream  # a cycle
+            del self.stream  # breaks a reference cycle
         elif self.held_bytes and self.method.is_quick and self._buffer is None:  # it is being served
             self._timer = asyncio.get_running_loop().call_later(CANCELLED_S, self._drop_input)
         elif self.held_bytes:

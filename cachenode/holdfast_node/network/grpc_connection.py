@@ -26,15 +26,18 @@ from holdfast_node.requests.methods import Method
 log = logging.getLogger(__name__)
 
 ENCODING_BYTES_MAX: Final = 32
-"""Of the name of a compression. The rest is not kept."""
+"""The most bytes that are kept of the name of a compression method."""
 REPEATED_BYTES_MAX: Final = 2 * limits.KIB
-"""Of the headers that a connection keeps, to recognize them in the next call. Names count too."""
+"""The maximum size of the headers, names included, that are cached for a method's next call."""
 REPEATED_METHODS_MAX: Final = 4
-"""It keeps the latest headers of so many methods."""
+"""The number of methods for which a connection caches the latest headers."""
 FIELD_BYTES: Final = 100
-"""What a header takes in memory, besides its name and value."""
+"""The memory overhead of a header, beyond its name and value."""
 PONG_S: Final = 0.005
-"""The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
+"""How long the reply to a ping waits to be sent together with a response.
+
+grpc-go pings after nearly every response.
+"""
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
 _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
@@ -47,7 +50,10 @@ _OF_ONE_CALL: Final = frozenset((
 
 
 class _Checked(NamedTuple):
-    """The headers of a unary call, without timeout and idempotency key, and what they were found to mean."""
+    """The validated headers of a unary call, with the method and caller that they identify.
+
+    The timeout and the idempotency key are left out.
+    """
 
     fields: dict[bytes, bytes]
     method: Method
@@ -55,13 +61,14 @@ class _Checked(NamedTuple):
 
 
 class GrpcConnection:
-    """See the module docstring.
+    """Serves the gRPC calls and HTTP exchanges of one HTTP/2 connection.
 
     Attributes:
-        blocked: calls and exchanges that wait until their response has left.
-        held_bytes: of responses that wait for the client.
-        streaming: its open calls of streaming methods.
-        is_uploading: a large request has grown since the last check, so others may be waiting behind it.
+        blocked: The calls and exchanges that are waiting for their output to be sent.
+        held_bytes: The size of the responses that the client has not read yet.
+        streaming: The number of open streaming calls.
+        is_uploading: Whether a large request has grown since the last check, so that others may be waiting
+            behind it.
     """
 
     __slots__ = (
@@ -87,7 +94,7 @@ class GrpcConnection:
         self.held_bytes = self.streaming = 0
         self.socket = socket
         self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False
-        # The latest caller. Only who it is is kept: its permissions are looked up for each call.
+        # Only the identity of the latest caller is cached. Its permissions are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
         self._repeated: dict[bytes | None, _Checked] = {}  # by path
@@ -126,7 +133,11 @@ class GrpcConnection:
         self.flush_soon()
 
     def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
-        """Most calls of a method differ only in timeout and idempotency key. The rest is checked once."""
+        """Creates the call for a new stream, reusing cached headers if they match.
+
+        Most calls of a method differ only in their timeout and idempotency key, so the other headers are
+        checked only once.
+        """
         fields, port = dict(headers), self.port
         known = self._repeated.get(fields.get(b":path"))
         timeout = fields.pop(b"grpc-timeout", None)
@@ -196,7 +207,7 @@ class GrpcConnection:
                 del repeated[next(iter(repeated))]
 
     def _describe(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
-        """Takes the headers that only some calls have."""
+        """Copies the optional headers into the call."""
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
         call.needs_majority = _MAJORITY in fields
         if b"traceparent" in fields:
@@ -212,13 +223,13 @@ class GrpcConnection:
         call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
 
     def _accept_http(self, number: int, headers: Headers, is_last: bool) -> None:
-        if not self._has_room(None):  # a response with 429 would take a call too, until the client reads it
+        if not self._has_room(None):  # a 429 response would occupy a call until the client reads it
             self._refuse(number)
             return
         fields = dict(headers)
         request = request_of(fields[b":method"], fields.get(b":path", b""), headers)
         self.h2.streams[number] = exchange = Http2Exchange(self, number, request)
-        self.port.pacer.defer(exchange.open)  # one read can bring thousands, each far dearer than a gRPC call
+        self.port.pacer.defer(exchange.open)  # one read can bring thousands, far costlier than gRPC calls
         if is_last:
             exchange.on_data(b"", True)
 
@@ -227,7 +238,10 @@ class GrpcConnection:
         self.flush_soon()
 
     def _has_room(self, method: Method | None) -> bool:
-        """method: None for plain HTTP, whose exchange checks the limit on streams."""
+        """Returns whether the node's limits allow another call.
+
+        `method` is None for plain HTTP, where the exchange checks the limit on streams.
+        """
         calls = self.port.calls
         reserve = limits.NODE_CALLS_RESERVE if len(self.h2.streams) < limits.FEW_CALLS else 0
         is_limited = (
@@ -261,7 +275,7 @@ class GrpcConnection:
     # ---- output ----
 
     def flush_soon(self) -> None:
-        """Sends the output together with what else this pass of the loop makes."""
+        """Schedules one flush for all the output of this pass of the event loop."""
         if not self._is_flush_due:
             self._is_flush_due = True
             self.port.calls.flush_soon(self)
@@ -277,7 +291,7 @@ class GrpcConnection:
             self.flush_soon()
 
     def flush(self) -> None:
-        """Sends what the client's windows and its socket have room for."""
+        """Sends as much output as the client's flow control windows and the socket allow."""
         self._is_flush_due = False
         h2, socket = self.h2, self.socket
         if not (socket.is_full or h2.is_over):
@@ -299,7 +313,7 @@ class GrpcConnection:
             self.socket.abort()
 
     def evict(self) -> None:
-        """Closes the connection, because its client does not take its responses."""
+        """Closes the connection because the client is not reading its responses."""
         log.warning(
             "rpc.client_too_slow peer=%s: it has not taken its responses", self.socket.credentials.peer
         )
@@ -308,12 +322,12 @@ class GrpcConnection:
     # ---- the end ----
 
     def check(self, silent_checks: int) -> None:
-        """Called every `limits.CHECK_S`."""
+        """Pings a silent client and checks each call for stalls. This runs every `limits.CHECK_S`."""
         self.h2.unsolicited = 0
         if silent_checks and not silent_checks % self.port.ping_after_checks:
             self.h2.ping()
             self.flush_soon()
-        is_full = self.socket.is_full  # then it is not read
+        is_full = self.socket.is_full  # a full socket is not read either
         check = methodcaller("check", is_full=is_full, is_held_up=is_full or self.is_uploading)
         self.is_uploading = False
         in_steps(list(self.h2.streams.values()), check)
@@ -333,7 +347,10 @@ class GrpcConnection:
         self.flush_soon()
 
     def end_streams(self, status: StatusError) -> None:
-        """Ends the streaming calls. A unary one may have taken effect, which this status would deny."""
+        """Fails all streaming calls with `status`.
+
+        Unary calls are left alone, because they may have taken effect, which the status would deny.
+        """
         for call in list(self.h2.streams.values()):
             if call.gives_stream and isinstance(call, Http2Exchange):
                 call.refuse(503, error(Reason.STOPPED, status.message))
@@ -342,7 +359,7 @@ class GrpcConnection:
         self.flush()
 
     def on_lost(self) -> None:
-        """The socket is closed."""
+        """Closes all calls after the socket has closed."""
         self.h2.release()
         self.port.untaken.hold(self, 0)
         calls, self.h2.streams = list(self.h2.streams.values()), {}
@@ -350,7 +367,7 @@ class GrpcConnection:
 
 
 def _is_only_key(key: bytes, headers: Headers) -> bool:
-    """Whether an idempotency key is short, and no header is sent twice."""
+    """Returns whether the idempotency key is short enough and no header is repeated."""
     return len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX and len(dict(headers)) == len(headers)
 
 
@@ -359,5 +376,5 @@ def _memory_bytes(fields: dict[bytes, bytes]) -> int:
 
 
 def _joined(headers: Headers, name: bytes) -> bytes:
-    """All values of a header, as HTTP joins them."""
+    """Returns all values of a header, joined with commas as in HTTP."""
     return b", ".join([value for each, value in headers if each == name])

@@ -14,7 +14,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import Listener, bind
 
 HEAD_BYTES_MAX = 8 * 1024
-"""Of the headers of a request. More is answered 431."""
+"""The maximum size of a request's headers. A larger request gets status 431."""
 CONNECTIONS_MAX = 256
 REQUEST_SECONDS_MAX = 10.0
 
@@ -28,7 +28,10 @@ class HttpServer:
         self._pages = dict(pages)
         self._tls = tls
         self.refusal: Callable[[str, str, str], Page | None] = lambda *_: None
-        """Asked first, with the path, the header Authorization and the client's address."""
+        """A hook that may return a refusal in place of a page.
+
+        It receives the path, the Authorization header and the client's address.
+        """
         self._listener: Listener | None = None
         self._server = PageServer(self._page, CONNECTIONS_MAX, REQUEST_SECONDS_MAX)
 

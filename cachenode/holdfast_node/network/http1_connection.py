@@ -22,22 +22,28 @@ from holdfast_node.web.exchange import Headers, Request
 log = logging.getLogger(__name__)
 
 IDLE_CHECKS_MAX: Final = 22
-"""Between requests. It is longer than the 60 s of nginx, so that the proxy closes first."""
+"""The number of checks for which a connection may be idle between requests.
+
+They last longer than nginx's 60 s, so that the proxy closes first.
+"""
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 7, 3
-"""HTTP/1.1 has no ping, so the kernel finds a client that has vanished."""
+"""TCP keepalive settings. HTTP/1.1 has no ping, so the kernel must detect a client that has vanished."""
 HALF_CLOSE_S: Final = 0.05
-"""A client that ends its output this soon after a request still wants the response. Later, it has hung up."""
+"""The time after a request within which EOF counts as a half-close.
+
+Such a client still wants the response, whereas a later EOF means that it has hung up.
+"""
 
 
 def refusal_of(message: str) -> bytes:
-    """The whole response to a client whose request is not even read."""
+    """Builds a complete 400 response for a client whose request is not even read."""
     headers = {"connection": "close", "content-type": "text/plain", "content-length": len(message) + 1}
     lines = "".join(f"{name}: {value}\r\n" for name, value in (headers | SAFE_HEADERS).items())
     return f"HTTP/1.1 400 Bad Request\r\n{lines}\r\n{message}\n".encode()
 
 
 class Http1Exchange(HttpExchange):
-    """The present request of a connection."""
+    """The current request of an HTTP/1.1 connection."""
 
     def __init__(self, owner: Http1Connection, request: Request) -> None:
         self._owner = owner
@@ -62,11 +68,11 @@ class Http1Exchange(HttpExchange):
 
 
 class Http1Connection:
-    """Reads requests and sends their responses, in turn.
+    """Reads requests and sends their responses, one at a time.
 
     Attributes:
-        held_bytes: of responses that wait for the client.
-        mark: of the oldest unread input; see pauses.py.
+        held_bytes: The size of the responses that the client has not read yet.
+        mark: The mark of the oldest unread input, as defined in pauses.py.
     """
 
     def __init__(self, below: Socket, transport: asyncio.Transport, port: Port) -> None:
@@ -92,13 +98,16 @@ class Http1Connection:
 
     @property
     def owes_goodbye(self) -> bool:
-        """Whether a client that was active just now has yet to learn of the end. Only a response tells it."""
+        """Whether a recently active client has yet to learn that the connection is closing.
+
+        Only a response can tell it.
+        """
         return self.framing.is_leaving and self._exchange is None and not self._idle_checks
 
     # ---- input ----
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Takes decrypted bytes."""
+        """Buffers and parses decrypted input."""
         if self._reads:
             if not self.framing.unread:
                 self.mark = self.socket.backlog.mark
@@ -113,12 +122,18 @@ class Http1Connection:
         self._half_close_timer = asyncio.get_running_loop().call_later(HALF_CLOSE_S, self._end_half_close)
 
     def _end_half_close(self) -> None:
-        """On a busy node, the end of the input may have arrived in time without having been read."""
+        """Ends the time allowed for a half-close, unless input is still waiting.
+
+        On a busy node, the EOF may have arrived in time without having been read.
+        """
         self._half_close_timer = None
         self._may_half_close = not self._is_lost and self.socket.backlog.has_input()
 
     def on_eof(self) -> None:
-        """The client sends no more. After a half-close it still gets its responses, except streams."""
+        """Handles the end of the client's input.
+
+        After a half-close, the client still gets its responses, except for streams.
+        """
         is_first, self._has_eof = not self._has_eof, True
         exchange = self._exchange
         has_hung_up = is_first and (self.socket.backlog.mark == HUNG_UP or not self._may_half_close)
@@ -175,7 +190,7 @@ class Http1Connection:
     # ---- output ----
 
     def go_on_soon(self) -> None:
-        """In a later pass of the loop: continues the response, or reads the next request."""
+        """Continues the response, or reads the next request, in a later pass of the event loop."""
         if not self._is_due:
             self._is_due = True
             self.port.pacer.defer(self._go_on)
@@ -208,13 +223,16 @@ class Http1Connection:
     # ---- the end ----
 
     def evict(self) -> None:
-        """Closes the connection, because its client does not take its responses."""
+        """Closes the connection because the client is not reading its responses."""
         peer = self.socket.credentials.peer
         log.warning("rpc.client_too_slow peer=%s: it has not taken its responses", peer)
         self.socket.abort()
 
     def check(self) -> None:
-        """Called every `limits.CHECK_S`, unless the client's input waits for the node."""
+        """Enforces the request and idle timeouts.
+
+        This runs every `limits.CHECK_S`, unless the client's input is waiting for the node.
+        """
         if self._exchange is not None:
             self._exchange.check_request()
         elif self.framing.unread:
@@ -227,16 +245,22 @@ class Http1Connection:
                 self.socket.close()
 
     def say_goodbye(self) -> None:
-        """The next response is the last. One that has begun has promised to keep the connection."""
+        """Makes the next response the last one.
+
+        A response that has already begun has promised to keep the connection open.
+        """
         self.framing.is_leaving = True
 
     def end_stream(self, problem: HoldfastError) -> None:
-        """Ends the response if it is a stream. A unary call may have taken effect, which this would deny."""
+        """Ends a streaming response with an error.
+
+        A unary call is left alone, because it may have taken effect, which the error would deny.
+        """
         if self._exchange is not None and self._exchange.gives_stream:
             self._exchange.refuse(503, problem)
 
     def on_lost(self) -> None:
-        """The socket is closed."""
+        """Ends the current exchange after the socket has closed."""
         self._is_lost, self._reads = True, False
         self.port.untaken.hold(self, 0)
         self._end_exchange()

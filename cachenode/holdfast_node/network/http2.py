@@ -41,7 +41,7 @@ class Stream(Protocol):
 
 
 class BrokenError(Exception):
-    """The connection cannot continue. farewell: the last bytes to send."""
+    """Raised when the connection cannot continue. `farewell` holds the last bytes to send."""
 
     def __init__(self, why: str, farewell: bytes = b"") -> None:
         super().__init__(why)
@@ -66,20 +66,23 @@ def _allow_outer_spaces(connection: ngh2.Connection) -> None:
 
 
 class Http2:
-    """See the module docstring.
+    """The protocol state of one HTTP/2 connection.
 
     Attributes:
-        streams: the open ones. `accept` adds those whose events it wants.
-        is_open: the client has sent its preface and settings.
-        is_over: nothing more will be sent or received.
-        unsolicited: pings and settings received; the owner resets it.
-        on_pong: what `call_when_read` waits to call.
+        streams: The open streams, by id. `accept` adds the streams whose events it wants.
+        is_open: Whether the client has sent its preface and settings.
+        is_over: Whether nothing more will be sent or received.
+        unsolicited: The number of pings and settings frames received since the owner last reset it.
+        on_pong: The pending callback of `call_when_read`.
     """
 
     __slots__ = ("_accept", "_h2", "_last", "is_open", "is_over", "on_pong", "streams", "unsolicited")
 
     def __init__(self, accept: Callable[[int, Headers, bool], None], window_bytes: int) -> None:
-        """accept: receives a new stream's id and headers, and whether the request ends with them."""
+        """Starts the connection.
+
+        `accept` is called with each new stream's id and headers, and whether the request ends with them.
+        """
         self._accept = accept
         self._h2: Any = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         _allow_outer_spaces(self._h2)
@@ -108,12 +111,12 @@ class Http2:
         return not self.is_over and bool(self._h2.want_write)
 
     def broken(self, why: str, code: int) -> BrokenError:
-        """The error whose farewell is a GOAWAY with this code."""
+        """Returns an error whose last bytes are a GOAWAY frame with this code."""
         text = why.encode()[:200]
         return BrokenError(why, _GOAWAY.pack((8 + len(text)) << 8 | 7, 0, 0, self._last, code) + text)
 
     def output(self) -> bytes:
-        """What flow control allows to be sent, in whole frames. Raises BrokenError."""
+        """Returns the whole frames that flow control allows to be sent, or raises BrokenError."""
         try:
             data: bytes = self._h2.data_to_send()
         except ngh2.NGH2Error as problem:
@@ -163,7 +166,7 @@ class Http2:
             return
 
     def consume(self, stream: int, size_bytes: int) -> None:
-        """Lets the client send this much more."""
+        """Acknowledges received bytes, so that the client may send as many more."""
         try:
             self._h2.acknowledge_received_data(size_bytes, stream)
         except (ngh2.NGH2Error, ValueError):  # ValueError: the connection has ended and forgotten the bytes
@@ -187,7 +190,7 @@ class Http2:
         self._try(self._h2.reset_stream, stream, code)
 
     def queued_bytes(self, stream: int | None = None) -> int:
-        """The data of a stream, or of all, that `output` has not returned yet."""
+        """Returns how many bytes of one stream, or of all streams, `output` has yet to return."""
         return int(self._h2.queued_body_size(stream))
 
     # ---- the connection ----
@@ -200,7 +203,10 @@ class Http2:
         self._try(self._h2.send_shutdown_notice)
 
     def call_when_read(self, act: Callable[[], None]) -> None:
-        """Calls `act` when the client has read what `output` has returned. A ping overtakes all the rest."""
+        """Calls `act` once the client has read what `output` has returned so far.
+
+        This uses a ping, which overtakes any output that is still queued.
+        """
         self.on_pong = act
         self._try(self._h2.ping, b"goodbye.")
 

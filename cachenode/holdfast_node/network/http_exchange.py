@@ -1,7 +1,7 @@
-"""A request that is not gRPC: its limits, its body and the headers of its response.
+"""A plain HTTP request: its limits, its body and the headers of its response.
 
-`HttpExchange` is the `Exchange` of web/exchange.py without the framing. The framing of HTTP/2 is here too,
-that of HTTP/1.1 in http1_connection.py.
+`HttpExchange` implements the `Exchange` of web/exchange.py, except for the framing. HTTP/2 framing is in this
+module too, and HTTP/1.1 framing is in http1_connection.py.
 """
 
 from __future__ import annotations
@@ -31,14 +31,17 @@ from holdfast_node.web.exchange import Headers, Request, Response
 log = logging.getLogger(__name__)
 
 FIELD_BYTES: Final = 100
-"""About the memory of a header beside its text."""
+"""The approximate memory overhead of a header, beyond its text."""
 UNCOUNTED_HEAD_BYTES: Final = 4 * limits.KIB
-"""A head with up to this much memory is not counted. The limit on calls bounds their sum."""
+"""A request head up to this size does not count against the memory budget.
+
+The call limit bounds their total.
+"""
 _T = TypeVar("_T")
 
 
 def request_of(method: bytes, target: bytes, fields: Iterable[tuple[bytes, bytes]]) -> Request:
-    """fields: with lower-case names."""
+    """Builds a `Request` from a parsed head. The names in `fields` must be in lower case."""
     values: dict[str, list[str]] = {}
     for name, value in fields:
         values.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1").strip(" \t"))
@@ -51,7 +54,10 @@ def request_of(method: bytes, target: bytes, fields: Iterable[tuple[bytes, bytes
 
 
 def _announced_bytes(request: Request) -> int:
-    """The parsers let only digits pass. That of HTTP/2 allows more leading zeros than `int` does."""
+    """Returns the request's Content-Length, or 0 if it has none.
+
+    The parsers accept only digits, but the HTTP/2 parser allows more leading zeros than `int` does.
+    """
     return int(request.headers.get("content-length", "").lstrip("0") or 0)
 
 
@@ -61,7 +67,10 @@ def _no_memory() -> HoldfastError:
 
 
 class HttpExchange:
-    """See the module docstring. The connection calls `open` and `on_data` in any order, then `on_close`."""
+    """One HTTP request and its response, independent of the HTTP version.
+
+    The connection calls `open` and `on_data` in any order, and then `on_close`.
+    """
 
     def __init__(self, port: Port, request: Request, socket: Socket) -> None:
         assert port.site is not None, "only then does a port make exchanges"
@@ -82,7 +91,7 @@ class HttpExchange:
         self._is_served = False
         self._buffer = bytearray()
         self._marks = Marks()
-        self._wanted_bytes = 0  # for which `read` waits
+        self._wanted_bytes = 0  # how many bytes `read` is waiting for
         self._counted_head_bytes = self._upload_checks = 0
         self._at_end: list[Callable[[], object]] | None = []
         self._readable, self._writable = asyncio.Event(), asyncio.Event()
@@ -90,11 +99,11 @@ class HttpExchange:
         port.calls.streaming += self.gives_stream
 
     def _input_mark(self) -> float:
-        """The mark of the input that the connection is passing on; see pauses.py."""
+        """Returns the mark (see pauses.py) of the input that the connection is passing on."""
         raise NotImplementedError
 
     def open(self) -> None:
-        """Refuses the request if its head is reason enough. Otherwise serves it, now or after its body."""
+        """Checks the request's head, and then refuses the request or serves it, now or after its body."""
         if self.is_finished:
             return
         request = self.request
@@ -123,7 +132,10 @@ class HttpExchange:
         return None
 
     def _fits(self, size: int) -> bool:
-        """A stream may have any size. Its reader checks each message."""
+        """Refuses a body that is too large, and returns whether the exchange is still open.
+
+        A stream may have any size, because its reader checks each message.
+        """
         size_max = self._port.message_bytes_max
         if size > size_max and not self.takes_stream:
             self.refuse(413, error(Reason.INVALID, f"a request may have {size_max} bytes, not {size}"))
@@ -131,11 +143,11 @@ class HttpExchange:
 
     @property
     def has_room(self) -> bool:
-        """Whether the client may send more. A stream is taken one window ahead of its reader."""
+        """Whether the client may send more. A stream is buffered one window ahead of its reader."""
         return not self.takes_stream or len(self._buffer) < max(self._wanted_bytes, self._port.window_bytes)
 
     def on_data(self, data: bytes, is_last: bool, /) -> None:
-        """Takes a part of the body."""
+        """Handles a chunk of the body."""
         self.is_complete = is_last
         if self.is_finished:
             return
@@ -161,11 +173,11 @@ class HttpExchange:
             self._protect()
 
     def _protect(self) -> None:
-        if not self.gives_stream:  # it could keep its share for ever
+        if not self.gives_stream:  # a stream could hold the memory forever
             self._port.received.protect(self)
 
     def evict(self) -> None:
-        """The node has no memory for the request."""
+        """Refuses the request because the node has no memory for it."""
         self.refuse(429, _no_memory())
 
     @property
@@ -273,11 +285,14 @@ class HttpExchange:
         raise NotImplementedError
 
     def _send(self, data: bytes, *, is_last: bool) -> bool:
-        """Returns whether more may follow now. If not, `wake_writer` is called later."""
+        """Sends a chunk of the body, and returns whether more may follow now.
+
+        If not, `wake_writer` is called later.
+        """
         raise NotImplementedError
 
     def wake_writer(self) -> None:
-        """The client has room again."""
+        """Resumes the writer, because the client can accept more output."""
         self._writable.set()
 
     # ---- the end ----
@@ -319,7 +334,10 @@ class HttpExchange:
             self._at_end.append(act)
 
     def on_close(self) -> None:
-        """The response has left, or the client has gone. Called once."""
+        """Cleans up after the response has been sent or the client has gone.
+
+        The connection calls this once.
+        """
         self._drop()
         self._port.calls.open -= 1
         self._port.calls.streaming -= self.gives_stream
@@ -387,7 +405,7 @@ class Http2Exchange(HttpExchange):
             super().wake_writer()
 
     def check(self, *, is_full: bool, is_held_up: bool) -> None:
-        """As `GrpcCall.check`."""
+        """Ends the exchange if its client has stalled, in the same way as `GrpcCall.check`."""
         if self.is_finished:
             before, self._queued = self._queued, self._owner.h2.queued_bytes(self._number)
             self.stalled_checks = self.stalled_checks + 1 if self._queued == before else 0

@@ -1,7 +1,7 @@
 """Accepts TCP connections and detects TLS by peeking at the first byte.
 
-A connection that stays silent is closed after SILENT_S, or earlier if many newer ones are silent too and
-the owner has no room for them. A busy client may open thousands before it writes to the first.
+A connection that stays silent is closed after SILENT_S, or earlier if many newer ones are silent too and the
+owner has no capacity for them. A busy client may open thousands before it writes to the first.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 SILENT_S = 10.0
 SILENT_MAX = 1024
-"""Silent connections of one port that always have room. They take file descriptors too."""
+"""The number of silent connections that a port always allows. They use file descriptors too."""
 RETRY_S = 0.1
 """The pause after a failure to accept, such as for lack of file descriptors."""
 _ACCEPTS_MAX = 128  # in one pass of the loop
@@ -31,23 +31,29 @@ _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class PortInUseError(OSError):
-    """The node cannot listen on an address. The message contains it."""
+    """Raised when the node cannot listen on an address. The message names the address."""
 
 
 @functools.cache
 def _look_up(host: str | None) -> Sequence[Any]:
-    """Blocks, so it is done once: before the node has replicas whose heartbeats would have to wait."""
+    """Resolves a host name and caches the result.
+
+    The lookup blocks, so it is done only once, before the node has replicas whose heartbeats would have to
+    wait.
+    """
     return socket.getaddrinfo(host, 0, flags=socket.AI_PASSIVE)
 
 
 def bind(
     host: str, port: int, purpose: str, *, adds_ipv6: bool = False, is_shared: bool = False
 ) -> list[socket.socket]:
-    """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError.
+    """Returns listening sockets for all addresses of the host, or raises PortInUseError.
 
-    adds_ipv6: '0.0.0.0' includes ::1, which is localhost for many clients. No other machine gets in by IPv6:
-    a firewall may have rules only for IPv4.
-    is_shared: other processes of this user may listen there too. The kernel gives each connection to one.
+    The host '::' includes IPv4. With `adds_ipv6`, '0.0.0.0' includes ::1, which is localhost for many
+    clients. No other machine can then connect over IPv6, because a firewall may have rules only for IPv4.
+
+    With `is_shared`, other processes of this user may listen on the port too, and the kernel gives each
+    connection to one of them.
     """
     sockets: list[socket.socket] = []
     try:
@@ -79,7 +85,7 @@ def bind(
 
 
 class Listener:
-    """See the module docstring."""
+    """Accepts connections and hands each one over once its first byte has arrived."""
 
     def __init__(
         self,
@@ -88,9 +94,10 @@ class Listener:
         silent_max: int = SILENT_MAX,
         has_room: Callable[[], bool] = lambda: False,
     ) -> None:
-        """serve: takes over a connection, and learns whether it starts with TLS.
+        """Starts accepting connections.
 
-        has_room: whether a silent connection beyond `silent_max` may stay.
+        `serve` takes over a connection, and is told whether it starts with TLS. `has_room` returns whether a
+        silent connection beyond `silent_max` may stay open.
         """
         self._has_room = has_room
         self._loop = asyncio.get_running_loop()
@@ -108,7 +115,7 @@ class Listener:
 
     @property
     def surplus(self) -> int:
-        """The silent connections beyond `silent_max`."""
+        """The number of silent connections beyond `silent_max`."""
         return max(0, len(self._silent) - self._silent_max)
 
     def stop_listening(self) -> None:
@@ -120,7 +127,7 @@ class Listener:
                     self._accepted(*listening.accept())
 
     def serve_waiting(self) -> None:
-        """Serves now every connection that has sent something, also those that are not accepted yet."""
+        """Immediately serves every connection that has sent data, even if it is not yet accepted."""
         for listening in self._sockets:
             with contextlib.suppress(OSError):  # none is left
                 for _ in range(socket.SOMAXCONN):

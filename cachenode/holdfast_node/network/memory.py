@@ -17,20 +17,23 @@ class Holder(Protocol):
     held_bytes: int
 
     def evict(self) -> None:
-        """Ends it, and so holds nothing any more."""
+        """Ends the call or connection, which releases its bytes."""
 
 
 class Received:
-    """Requests that are incomplete, unread or being served."""
+    """The memory budget for requests that are incomplete, unread or being served."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.bytes = 0
-        self.share = 1.0  # of the limit; less while memory is short
+        self.share = 1.0  # the fraction of the limit that applies; lower while memory is short
         self._now = now
-        self._since: dict[Holder, float] = {}  # those that may be evicted, oldest first
+        self._since: dict[Holder, float] = {}  # evictable holders, oldest first
 
     def hold(self, holder: Holder, size_bytes: int) -> bool:
-        """Sets how much the holder has. False: there is no room for that, and it must end."""
+        """Records how many bytes the holder has, and evicts stale holders if necessary.
+
+        Returns False if the bytes do not fit, in which case the holder must end.
+        """
         grows = size_bytes > holder.held_bytes
         if not size_bytes:
             self._since.pop(holder, None)
@@ -48,19 +51,20 @@ class Received:
         return True
 
     def renew(self, holder: Holder) -> None:
-        """A message of the holder was complete, so it is not stale."""
+        """Resets the holder's age after a complete message, so that it does not count as stale."""
         if self._since.pop(holder, None) is not None:
             self._since[holder] = self._now()
 
     def protect(self, holder: Holder) -> None:
-        """Its request is being served, so it is not evicted."""
+        """Exempts the holder from eviction, because its request is being served."""
         self._since.pop(holder, None)
 
 
 class Untaken:
-    """Responses that wait for their clients. Large ones have waited for room before (requests/unsent.py).
+    """The memory budget for responses that clients have not read yet.
 
-    Many small ones cannot be refused any more, so the connection with the most is closed.
+    Large responses have already waited for capacity (requests/unsent.py). It is too late to refuse many small
+    ones, so the connection that holds the most is closed.
     """
 
     def __init__(self) -> None:
@@ -69,7 +73,7 @@ class Untaken:
         self._holders: dict[Holder, None] = {}
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
-        """Sets how much the holder has."""
+        """Records how many bytes the holder has, and evicts the largest holders while over the limit."""
         self.bytes += size_bytes - holder.held_bytes
         holder.held_bytes = size_bytes
         if not size_bytes:

@@ -19,7 +19,7 @@ _T = TypeVar("_T")
 
 
 def in_steps(items: list[_T], act: Callable[[_T], None]) -> None:
-    """Empties the list, and acts on each item: on some now, on the others in later passes of the loop."""
+    """Pops each item and calls `act` on it, spreading the work over passes of the event loop."""
     for _ in range(min(len(items), STEP_ITEMS)):
         act(items.pop())
     if items:
@@ -27,12 +27,20 @@ def in_steps(items: list[_T], act: Callable[[_T], None]) -> None:
 
 
 class Pacer:
-    """One kind of input. has_time: it may be handled now; then call `spend`."""
+    """Paces one kind of input.
+
+    Attributes:
+        has_time: Whether input may be handled now. Call `spend` after handling it.
+    """
 
     __slots__ = ("_is_scheduled", "_loop", "_pass_s", "_rest_passes", "_spent_s", "_waiting", "has_time")
 
     def __init__(self, pass_s: float, rest_passes: int = 0) -> None:
-        """rest_passes: left to others after the time is used up. One of their calls needs several passes."""
+        """Allows `pass_s` seconds of work in each pass.
+
+        Once that time is used up, `rest_passes` passes are left to other callers, because each of their calls
+        needs several passes.
+        """
         self._rest_passes = rest_passes
         self.has_time = True
         self._loop = asyncio.get_running_loop()
@@ -42,7 +50,10 @@ class Pacer:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def spend(self, seconds: float) -> None:
-        """Counts work. Short pieces add up over several passes, which saves a callback for each."""
+        """Records time spent on work.
+
+        Short durations add up over several passes, which saves a callback for each.
+        """
         self._spent_s += seconds
         if self._spent_s > self._pass_s:
             self.has_time = False
@@ -54,7 +65,7 @@ class Pacer:
         self._schedule()
 
     async def run(self, work: Callable[[], _T]) -> _T:
-        """Does `work` in a later pass, for a task. Raises what it raises."""
+        """Runs `work` in a later pass, and returns its result or raises its exception."""
         done: asyncio.Future[_T] = self._loop.create_future()
         self.defer(partial(_complete, done, work))
         try:

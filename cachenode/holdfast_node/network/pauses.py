@@ -17,16 +17,16 @@ from holdfast_node import limits
 
 TICK_S: Final = 0.1
 PAUSE_S_MIN: Final = 0.25
-"""A shorter gap between two readings of the clock is no pause."""
+"""The gap between two clock readings beyond which the node counts as having paused."""
 BACKLOG_S: Final = 3.0
 """Connections that the network has held back during a long pause are accepted within this time."""
 
 
 class Pauses:
-    """Detects pauses of the process or its machine. total_s: the sum of all pauses so far."""
+    """Detects pauses of the process or its machine. `total_s` is the sum of all pauses so far."""
 
     def __init__(self, on_pause: Callable[[float], None]) -> None:
-        """on_pause: called after each pause, with the mark for the input that is waiting."""
+        """Starts the timer. `on_pause` is called after each pause, with the mark for the waiting input."""
         self.total_s = 0.0
         self._on_pause = on_pause
         self._seen_at, self._seen_wall = system.elapsed(), system.wall()
@@ -49,21 +49,22 @@ class Pauses:
             self._seen_at = system.elapsed()  # or the work of `on_pause` could count as the next pause
 
     def _check_both_clocks(self) -> None:
-        """Only the wall clock shows that some virtual machines were suspended."""
+        """Looks for a pause on the wall clock too, which alone shows that some VMs were suspended."""
         self.check()
         before, self._seen_wall = self._seen_wall, system.wall()
         if self._seen_wall - before > limits.IDEMPOTENCY_PAUSE_S:
             self._long_pause_ended_at = system.monotonic()
 
     def since(self, mark: float) -> float:
-        """The seconds of all pauses through which input with this mark has waited."""
+        """Returns the total seconds of the pauses that input with this mark has waited through."""
         self.check()
         return self.total_s - mark
 
     def affects(self, accepted_at: float) -> bool:
-        """Whether a connection may have been open during a long pause. accepted_at: in monotonic seconds.
+        """Returns whether a connection may have been open during a long pause.
 
-        Its sender may then hold back requests of any age, which no mark covers.
+        Its sender may then be holding requests of any age, which no mark covers. `accepted_at` is in
+        monotonic seconds.
         """
         self._check_both_clocks()
         return accepted_at <= self._long_pause_ended_at + BACKLOG_S
@@ -90,7 +91,7 @@ class Marks:
             self._sizes.append(size_bytes)
 
     def take(self, size_bytes: int) -> float:
-        """Forgets at least one byte at the start of the buffer. Returns the mark of the first."""
+        """Forgets the first `size_bytes` bytes (at least one), and returns the mark of the first."""
         first = self._marks[0]
         self._sizes[0] -= size_bytes
         while self._sizes and self._sizes[0] <= 0:

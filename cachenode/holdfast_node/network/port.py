@@ -1,4 +1,4 @@
-"""What the connections of one port share."""
+"""The state and settings that the connections of one port share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from holdfast_node.web.site import Site
 
 
 class Socket(Protocol):
-    """The connection below: connection.py."""
+    """The connection underneath a protocol, implemented in connection.py."""
 
     credentials: Credentials
     node_secret: str | None
@@ -41,18 +41,18 @@ class Flushable(Protocol):
 
 
 class Calls:
-    """The open calls of all ports. Each connection sends the output of one pass of the loop together."""
+    """Counts the open calls of all ports, and flushes each connection once per pass of the loop."""
 
     __slots__ = ("_stages", "_unflushed", "open", "share", "streaming")
 
     def __init__(self, stages: Stages) -> None:
         self.open = self.streaming = 0
-        self.share = 1.0  # of the limit on streaming calls; less while memory is short
+        self.share = 1.0  # the fraction of the streaming limit that applies; lower if memory is short
         self._stages = stages
         self._unflushed: list[Flushable] = []
 
     def flush_soon(self, connection: Flushable) -> None:
-        """Call this once until the connection is flushed."""
+        """Schedules a flush of the connection. Do not call this again until it has been flushed."""
         if not self._unflushed:
             self._stages.soon(SEND, self._flush)
         self._unflushed.append(connection)
@@ -65,20 +65,22 @@ class Calls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Port:
-    """The defaults are those of the main port.
+    """The settings and shared state of a port. The defaults are for the main port.
 
     Attributes:
-        certificates: None: the node has no TLS.
-        direct: serves a stream of the direct path; None: the port has no direct path.
-        site: answers requests that are not gRPC, while it is on; None: the port refuses them.
-        pacer, handshake_pacer: for requests, and for TLS handshakes.
-        window_bytes: how much of a stream a client may send ahead. What the node has not read, it cannot
-            refuse, so an overloaded node would spend its time on requests that have already expired.
-        ping_after_checks, close_after_checks: of a silent connection, and of one that takes no output either.
-            In intervals of `limits.CHECK_S`.
-        limits_streaming: whether `limits.NODE_STREAMING_CALLS_MAX` applies.
-        is_local: every caller is an administrator.
-        trusts_nodes: a node may call for another user here.
+        certificates: The node's certificates, or None if the node does not use TLS.
+        direct: The handler for streams of the direct path, or None if the port has no direct path.
+        site: Answers requests that are not gRPC, while it is on. If it is None, the port refuses them.
+        pacer: The pacer for requests.
+        handshake_pacer: The pacer for TLS handshakes.
+        window_bytes: How much of a stream a client may send ahead. A node cannot refuse what it has not read,
+            so with a large window an overloaded node would spend its time on requests that have already
+            expired.
+        ping_after_checks: After how many intervals of `limits.CHECK_S` a silent connection is pinged.
+        close_after_checks: After how many intervals a silent connection that reads no output is closed.
+        limits_streaming: Whether `limits.NODE_STREAMING_CALLS_MAX` applies.
+        is_local: Whether every caller is an administrator.
+        trusts_nodes: Whether a node may call on behalf of another user.
     """
 
     now: Callable[[], float]

@@ -13,9 +13,9 @@ from holdfast._shared import system
 from holdfast._shared.network.x509 import Fields
 
 RETENTION_S: Final = 3 * 3600
-"""OpenSSL resumes a session for two hours."""
+"""How long a certificate's CAs are remembered. OpenSSL resumes a session for two hours."""
 CERTIFICATES_MAX: Final = 100_000
-"""Five times the number of sessions that OpenSSL keeps."""
+"""The most certificates to remember, five times the number of sessions that OpenSSL keeps."""
 
 
 class VerifiedIssuers:

@@ -1,4 +1,4 @@
-"""The server for clients: its listeners and connections, from the start to a stop without failed calls.
+"""The server for clients: its listeners, its connections and its graceful shutdown.
 
 All listeners share one set of limits. The main port and `direct_port` serve gRPC, the direct path and HTTP.
 `shared_port` lacks the direct path, which must reach one exact node.
@@ -47,19 +47,19 @@ ADMIN_SOCKET: Final = "admin.sock"
 RESERVED_FILES: Final = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
 DEVICE_SHARE: Final = 0.9
-"""Of the connections, so that a fleet leaves some for other callers."""
+"""The share of connections that devices may use, so that a fleet leaves some for others."""
 SILENT_SHARE: Final = 0.5
 """With this share of the connections in use, new silent ones replace old ones."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
-"""The time of each pass of the event loop for these kinds of input."""
+"""The time that each of these kinds of input may take in one pass of the event loop."""
 REST_PASSES: Final = 6
 """Handshakes and devices leave this many passes to others. A pass without work takes some microseconds."""
 DRAIN_S: Final = 1.0
-"""At shutdown: how long unary calls are still served."""
+"""How long unary calls are still served at shutdown."""
 GRACE_S: Final = 0.5
-"""After that: how long clients get to take their last responses."""
+"""How long clients get to read their last responses after the drain."""
 UNANSWERED_MS: Final = 10_000
-"""The kernel ends a connection whose client takes no bytes for this long."""
+"""The kernel ends a connection whose client accepts no bytes for this long."""
 SHARE_CHECK_S: Final = 1.0
 _SLOTS: Final = 14  # the connections are checked in this many groups
 _POLL_S: Final = 0.005
@@ -98,7 +98,10 @@ def reserve_shared(address: str) -> contextlib.ExitStack:
 
 
 class Context(Protocol):
-    """What the server needs of a node: requests/context.py, or process/waiting.py before there is one."""
+    """The parts of a node that the server needs.
+
+    requests/context.py provides them, or process/waiting.py before the node exists.
+    """
 
     @property
     def now(self) -> Callable[[], float]: ...
@@ -108,7 +111,7 @@ class Context(Protocol):
 
 
 class Server:
-    """See the module docstring."""
+    """Owns the listeners and connections of all client ports."""
 
     def __init__(self, config: Config, context: Context, tls: NodeCertificates | None) -> None:
         self._config = config
@@ -253,13 +256,14 @@ class Server:
             connection.check()
 
     def review(self, ended_proofs: Collection[bytes]) -> None:
-        """After a change of the members or the revoked keys: see `Connection.review`."""
+        """Rechecks each connection's identity after the members or the revoked keys have changed."""
         in_steps(self._connections(), lambda connection: connection.review(ended_proofs))
 
     def share_while(self, is_useful: Callable[[], bool]) -> None:
-        """From now on takes part in `shared_port` only while this holds.
+        """Listens on `shared_port`, from now on, only while `is_useful` returns True.
 
-        A node that reaches nobody learns no changes of the map and the permissions, not even its own removal.
+        A node that reaches nobody learns of no changes to the map or the permissions, not even of its own
+        removal.
         """
         if self._is_draining or self._shared_port is None or self._config.processes == 1:
             return
@@ -306,7 +310,7 @@ class Server:
         await self._until(is_drained, DRAIN_S)
 
     async def close(self) -> None:
-        """Ends all calls and connections, after their last responses could leave."""
+        """Ends all calls and connections, after giving their last responses time to be sent."""
         if self._share_timer is not None:
             self._share_timer.cancel()
         while self._listeners:
@@ -347,7 +351,10 @@ def _has_calls(connection: Connection) -> bool:
 
 
 def _say_no(accepted: socket.socket, is_tls: bool) -> None:
-    """Closes a connection with TLS where there is none, or the reverse. Tells those who can show it."""
+    """Closes a connection that uses TLS on a plaintext port, or the reverse.
+
+    Clients that can display an explanation get one.
+    """
     with accepted, contextlib.suppress(OSError):
         first = accepted.recv(64 * limits.KIB)  # closing with unread bytes would reset the connection
         if is_tls:
@@ -357,7 +364,10 @@ def _say_no(accepted: socket.socket, is_tls: bool) -> None:
 
 
 def _admin_socket(folder: Path) -> socket.socket | None:
-    """Whoever can connect to it can also read the data beside it."""
+    """Creates the admin socket, or returns None if that fails.
+
+    Anyone who can connect to it can also read the data next to it.
+    """
     listening, mask = socket.socket(socket.AF_UNIX), os.umask(0o077)
     try:
         (folder / ADMIN_SOCKET).unlink(missing_ok=True)

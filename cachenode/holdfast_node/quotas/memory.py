@@ -1,9 +1,10 @@
-"""Divides the memory of a node between keys, histories and logs, then between namespaces, then replicas.
+"""Divides a node's memory between keys, histories and logs, then namespaces, then replicas.
 
 The memory of keys is estimated from the size of their pages. Unlike the memory of the process, the estimate
-falls as soon as keys are deleted. What the process really uses only corrects the result (`Ceiling`).
+falls as soon as keys are deleted. The actual usage of the process only corrects the result (`Ceiling`).
 
-Pure. process/memory_keeper.py measures and acts. The rules in users' words: docs/operations/memory.md.
+This module is pure, and process/memory_keeper.py measures and acts. docs/operations/memory.md explains the
+rules to users.
 """
 
 from __future__ import annotations
@@ -15,24 +16,27 @@ from typing import Final, NamedTuple
 from holdfast_node.limits import KEPT_SHARE, MIB, NODE_MEMORY_BYTES_MIN
 
 PROGRAM_BYTES: Final = 96 * MIB
-"""The interpreter, the libraries and the stacks of threads."""
+"""The memory used by the interpreter, the libraries and thread stacks."""
 REST_BYTES: Final = 768 * MIB
-"""With a fifth of its limit: what a large node needs besides its keys."""
+"""Besides its keys, a large node needs this much memory plus a fifth of its limit."""
 LIMIT_HALF_LIFE_S: Final = 600.0
 HIGH_SHARE: Final = 0.85
-"""Of the limit. What the process uses beyond it is taken from the memory for keys."""
+"""The share of the limit beyond which the process's usage reduces the memory for keys."""
 RESUME_SHARE: Final = 0.98
 """A full node stays full down to this share of the level at which it became full."""
 BUFFER_SHARE: Final = 1 / 16
-"""Of the limit: for all histories, and again for all logs."""
+"""The share of the limit for all histories, and again for all logs."""
 CRITICAL_SHARE: Final = HIGH_SHARE + BUFFER_SHARE
-"""Of the limit. Beyond it, backups and digests end if they pin many old pages."""
+"""The share of the limit beyond which backups and digests end if they pin many old pages."""
 PINNED_SHARE: Final = BUFFER_SHARE / 4
-"""Of the limit: what counts as many."""
+"""The share of the limit at which pinned pages count as many."""
 COPIES_BYTES_MAX: Final = 512 * MIB
-"""Two shards of the size at which they are split."""
+"""The most memory reserved for page copies: two shards of the size at which they are split."""
 OVERWRITES_SHARE: Final = 15 / 16
-"""Of the memory for keys. On a full node, values that compress worse than before may fill it this far."""
+"""The share of the memory for keys that overwrites may fill on a full node.
+
+Overwrites need memory when the new values compress worse than the old ones.
+"""
 
 
 class Footprint(NamedTuple):
@@ -44,16 +48,19 @@ class Footprint(NamedTuple):
 
 
 def capacity(limit_bytes: int) -> int:
-    """The memory for keys. The rest is for logs, histories, requests, snapshots and the allocator's gaps."""
+    """Returns the memory available for keys.
+
+    The rest is for logs, histories, requests, snapshots and the allocator's gaps.
+    """
     rest = min((limit_bytes + PROGRAM_BYTES) // 2, REST_BYTES + limit_bytes // 5)
     return max(limit_bytes - rest, limit_bytes // 8)
 
 
 def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
-    """How far other processes may press the limit, which was `before_bytes` some seconds ago.
+    """Returns how far other processes may push down a limit that was recently `before_bytes`.
 
-    It falls immediately to what the keys need, and slowly from there. Otherwise a short peak on the host of
-    one follower would empty the caches on all nodes.
+    The limit falls immediately to what the keys need, and slowly from there. Otherwise a short peak on the
+    host of one follower would empty the caches on all nodes.
     """
     ceiling = keys_bytes / KEPT_SHARE + min(COPIES_BYTES_MAX, keys_bytes / 2)
     needed = min(2 * ceiling + PROGRAM_BYTES, (ceiling + REST_BYTES) * 5 / 4)  # the inverse of `capacity`
@@ -63,16 +70,16 @@ def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
 class Ceiling:
     """The memory for keys: the capacity, or less while the process is near its limit.
 
-    Only a new peak lowers it further. An allocator keeps the pages of deleted keys, so a use that merely
-    stays high must neither empty the caches nor keep writes out of the room that deletes have made.
+    Only a new peak lowers the ceiling further. An allocator keeps the pages of deleted keys, so usage that
+    merely stays high must neither empty the caches nor keep writes out of the space that deletes have freed.
     """
 
     def __init__(self) -> None:
-        self._peak_bytes = 0  # above the high mark; 0: the use is below it
-        self._keys_bytes = 0  # when the use passed the mark
+        self._peak_bytes = 0  # the peak above the high mark, or 0 while usage is below it
+        self._keys_bytes = 0  # the size of the keys when usage passed the mark
 
     def update(self, limit_bytes: int, used_bytes: int, keys_bytes: int) -> int:
-        """Takes a measurement and returns the ceiling."""
+        """Records a measurement and returns the ceiling."""
         most, excess = capacity(limit_bytes), used_bytes - int(HIGH_SHARE * limit_bytes)
         if excess <= 0:
             self._peak_bytes = 0
@@ -85,23 +92,26 @@ class Ceiling:
 
 
 def kept_bytes(replicas: Sequence[Footprint]) -> int:
-    """The memory of keys that are never evicted."""
+    """Returns the memory used by keys that are never evicted."""
     return sum(replica.size_bytes for replica in replicas if not replica.evicts)
 
 
 def is_full(ceiling_bytes: int, replicas: Sequence[Footprint], *, was_full: bool) -> bool:
-    """Whether the replicas that never evict must stop growing."""
+    """Returns whether the replicas that never evict must stop growing."""
     return kept_bytes(replicas) >= ceiling_bytes * KEPT_SHARE * (RESUME_SHARE if was_full else 1)
 
 
 def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
-    """The most that one evicting replica may take, if namespaces are not distinguished."""
+    """Returns the size limit for one evicting replica, regardless of its namespace."""
     sizes = [replica.size_bytes for replica in replicas if replica.evicts]
     return fair_bound(_room_for_caches(ceiling_bytes, replicas), sizes)
 
 
 def cache_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, int]:
-    """The most that one replica of each evicting namespace may take. The largest namespaces shrink first."""
+    """Returns the size limit for one replica of each evicting namespace.
+
+    The largest namespaces shrink first.
+    """
     sizes: dict[str, list[int]] = defaultdict(list)
     for replica in replicas:
         if replica.evicts:
@@ -111,7 +121,11 @@ def cache_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str,
 
 
 def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, int]:
-    """Those `cache_bounds` that matter: a replica has half of its own bound, or of `cache_bytes_max`."""
+    """Returns the `cache_bounds` of the namespaces that are close to a limit.
+
+    A namespace is close when one of its replicas has reached half of its own bound, or half of
+    `cache_bytes_max`.
+    """
     bounds, common = cache_bounds(ceiling_bytes, replicas), cache_bytes_max(ceiling_bytes, replicas)
     return {
         name: bounds[name]
@@ -121,10 +135,11 @@ def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, 
 
 
 def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
-    """What the evicting replicas get together: what the others leave.
+    """Returns the memory for all evicting replicas together, which is what the others leave.
 
-    Of that, room for the largest replica stays free: CLOCK replaces every page that it passes, while a
-    snapshot keeps the old one. The memory outside the ceiling has room for a quarter of it in such copies.
+    Space for the largest replica stays free, because CLOCK replaces every page that it passes, while a
+    snapshot keeps the old one. The memory outside the ceiling can hold a quarter of the ceiling in such
+    copies.
     """
     left = max(ceiling_bytes - kept_bytes(replicas), int(ceiling_bytes * (1 - KEPT_SHARE)))
     largest = max((replica.size_bytes for replica in replicas if replica.evicts), default=0)
@@ -132,7 +147,7 @@ def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
 
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:
-    """The bound for each size with which they add up to `total`, if the largest ones grow or shrink to it."""
+    """Returns the bound that makes the sizes add up to `total` if the largest grow or shrink to it."""
     left, sharing = total, len(sizes)
     for size in sorted(sizes)[:-1]:
         if size * sharing > left:  # this one and all larger ones get equal shares
@@ -143,9 +158,10 @@ def fair_bound(total: int, sizes: Sequence[int]) -> int:
 
 
 def long_logs(budget_bytes: int, logs: Mapping[int, int]) -> tuple[list[int], list[int]]:
-    """The groups that should take a snapshot, and those whose writes must wait for it. logs: by group.
+    """Returns the groups that should take a snapshot, and the groups whose writes must wait for it.
 
-    Writes wait only above twice the budget, and only for the longest logs, without which the others fit it.
+    `logs` maps each group to the size of its log. Writes wait only above twice the budget, and only for the
+    longest logs, without which the others fit the budget.
     """
     rest = sum(logs.values())
     if rest <= budget_bytes:

@@ -1,1 +1,4 @@
-"""What nodes do for rollouts: check and store them, and read and write their devices. A worker leads."""
+"""The node's part of rollouts: validating and storing them, and reading and writing devices.
+
+A worker drives each rollout.
+"""

@@ -1,4 +1,4 @@
-"""The change of one rollout, on one document: gives it, and takes it back."""
+"""Applies a rollout's change to one document, and takes it back."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
 
 
 class Draft(NamedTuple):
-    """What giving the change would do to a document.
+    """The effect that applying the change would have on a document.
 
     Attributes:
-        fields: empty if it gets none.
-        again: those that have their values already, which the device does not report.
-        is_unchanged: the device has nothing to do, so its answer would prove nothing.
-        doubted: those about which its stored report says nothing.
+        fields: The fields that the document would get, which may be none.
+        again: The paths that already have the rollout's value, although the device does not report it.
+        is_unchanged: Whether the device has nothing to do, so that its answer would prove nothing.
+        doubted: The paths for which the device's stored report proves nothing.
     """
 
     desired: Json
@@ -45,12 +45,15 @@ def mark_id(job_id: str) -> int:
 
 
 class Change:
-    """Methods raise INVALID, before they change anything, if a result violates the schema or a limit."""
+    """The change that one rollout makes to device documents.
+
+    Methods raise INVALID, before they change anything, if the result would violate the schema or a limit.
+    """
 
     def __init__(
         self, plan: pb.RolloutPlan, name: str, job_id: str, rules: str = "", *, has_trials: bool = False
     ) -> None:
-        """rules: the schema of the namespace. has_trials: as of `Store`."""
+        """Parses the plan. `rules` is the namespace's schema, and `has_trials` is `Store.has_trials`."""
         self._has_trials = has_trials
         self.plan, self.name, self.id, self._rules = plan, name, mark_id(job_id), rules
         self.values = patches.fields(patches.loads(plan.desired))
@@ -60,13 +63,13 @@ class Change:
         return (not self._names or document.device in self._names) and self._selection.matches(document)
 
     def shared_path(self, paths: Iterable[Path]) -> Path | None:
-        """One of its fields that overlaps one of these paths."""
+        """Returns a path of this change that overlaps one of `paths`, or None."""
         return next((own for path in paths for own in self.values if marks.overlap(own, path)), None)
 
     # ---- giving ----
 
     def may_refuse(self, document: Document) -> bool:
-        """False if the document is sure to get all fields, which is much cheaper to tell than a draft."""
+        """Returns False if the document is sure to get all fields. This is much cheaper than a draft."""
         size = len(document.record.desired.json) + len(self.plan.desired)
         return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
@@ -116,7 +119,10 @@ class Change:
             mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=soak_ms))
 
     def _fallbacks(self, document: Document, fields: list[Field]) -> dict[Path, Any]:
-        """A delta carries no deletion, so an undo needs a value also where `desired` has none of its own."""
+        """Returns the values to restore for fields that had no desired value of their own.
+
+        An undo needs them because a delta carries no deletions.
+        """
         reported, found = document.values("reported"), {}
         for path, _, predecessor, _ in fields:
             if predecessor is not None:
@@ -129,7 +135,10 @@ class Change:
     # ---- taking back ----
 
     def restored(self, document: Document, mark: Mark, present: Json) -> layers.Remainder:
-        """The document without this rollout. present: its desired values."""
+        """Returns the document as it would be without this rollout.
+
+        `present` holds its current desired values.
+        """
         if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
                 return self._checked(document, layers.without(document, mark, present, fallbacks))
@@ -149,7 +158,10 @@ class Change:
         return True
 
     def take_back(self, document: Document, step: int) -> None:
-        """Also leaves a mark on a document that has none, so that no earlier step can write it later."""
+        """Takes the change back from a document.
+
+        A document without a mark gets one too, so that no earlier step can write it later.
+        """
         mark = marks.find(document, self.id)
         if mark is None:
             marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
@@ -159,7 +171,7 @@ class Change:
                 document.note_unsent()
 
     def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
-        """Withdraws the mark. Returns what remains of the present desired values, which the caller stores."""
+        """Withdraws the mark, and returns the remaining desired values for the caller to store."""
         held = layers.held_paths(document, mark)
         desired, later = self.restored(document, mark, present)
         reported, kept = document.values("reported"), []
@@ -197,7 +209,10 @@ class Change:
         return desired
 
     def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
-        """desired: without the rollout."""
+        """Returns the restored values that the device must confirm.
+
+        `desired` holds the desired values without the rollout.
+        """
         fallbacks, found = marks.fallbacks_of(mark), {}
         for field in marks.fields_of(mark):
             path = field.path if field.predecessor is None else field.path[: field.depth]
@@ -208,12 +223,15 @@ class Change:
         return [*found.values()]
 
     def _is_reported(self, reported: Json, path: Path) -> bool:
-        """A deleted setting may stay in the report, as for the delta."""
+        """Returns whether the device reports the rollout's value for a path.
+
+        As with the delta, a deleted setting may stay in the report.
+        """
         return self.values[path] is None or _is_reported(reported, path, self.values[path])
 
 
 def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
-    """Without those that may be the value of another rollout, which was taken back."""
+    """Filters out fallbacks that may be the value of another rollout that was taken back."""
     doubted: list[Path] = []
     for mark in document.record.marks[:] if fallbacks else ():
         doubted += [each.path for each in marks.restored_of(mark) if each.value is None]

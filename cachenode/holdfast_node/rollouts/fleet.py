@@ -26,14 +26,22 @@ from holdfast_node.rollouts.records import Record, Records
 from holdfast_node.rollouts.verdicts import Judge, Judgment
 
 SCAN_KEYS, WRITES_AT_ONCE = 100, 64
-"""Other work runs between two scans, and between two groups of writes."""
+"""The number of documents in a scan and in a group of writes. Other work runs between two scans or groups."""
 PATCH_CHARS: Final = 200
-"""The work on a document grows with the patch. For a longer one, scans and groups have fewer documents."""
+"""The patch length beyond which scans and write groups have fewer documents.
+
+The work on a document grows with the patch.
+"""
 INDEX_BYTES: Final = 4
 
 
 class Step(NamedTuple):
-    """check: raises unless the rollout still allows the step. It has passed after `checked_ms`."""
+    """One step of a rollout.
+
+    Attributes:
+        check: Raises an error unless the rollout still allows the step.
+        checked_ms: A time after which `check` has passed.
+    """
 
     number: int
     action: Action
@@ -48,7 +56,10 @@ def _scaled(count: int, plan: pb.RolloutPlan) -> int:
 async def documents(
     store: Store, plan: pb.RolloutPlan, start: bytes = b""
 ) -> AsyncGenerator[tuple[bytes, Document | None], None]:
-    """All that the plan can select, with ascending places. None: the key is missing or of another kind."""
+    """Yields every document that the plan can select, with its place, in ascending order.
+
+    The document is None if the key is missing or holds another kind of value.
+    """
     size = _scaled(SCAN_KEYS, plan)
     if plan.devices:
         for first in range(int.from_bytes(start), len(plan.devices), size):
@@ -76,10 +87,10 @@ async def _listed(store: Store, device: str) -> Document | None:
 
 
 class Fleet:
-    """For one call. Methods raise HoldfastError."""
+    """Judges and writes a rollout's devices during one call. Methods raise HoldfastError."""
 
     def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
-        """rules: the schema of the namespace."""
+        """Prepares the rollout's change. `rules` is the namespace's schema."""
         self._store, self._rules, self.began_ms = store, rules, record.job.created_ms
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
         self.change = self._change_of(record)
@@ -93,9 +104,9 @@ class Fleet:
         return self._is_active and self.change.plan.standing and not self.change.selects(document)
 
     async def judgment(self, document: Document, *, must_prove: bool = False) -> Judgment | None:
-        """None: the rollout has nothing to do with the device.
+        """Judges a device, or returns None if the rollout has nothing to do with it.
 
-        must_prove: a device that already reports the values is UNCHANGED even before it is written.
+        With `must_prove`, a device that already reports the values is UNCHANGED even before it is written.
         """
         try:
             return await self._judgment(document, must_prove=must_prove)
@@ -116,7 +127,7 @@ class Fleet:
         if mark is not None and not mark.withdrawn:
             if self._is_undone:
                 await self._make_way()
-                change.restored(document, mark, document.values("desired"))  # raises why it was not
+                change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
             return await self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return await self._judge(document, mark)
@@ -130,7 +141,7 @@ class Fleet:
         return Judgment(Outcome.WAITING)
 
     async def prospect(self, document: Document) -> Judgment:
-        """For a selected device that does not have the change. Raises as `draft`."""
+        """Judges a selected device that does not have the change yet. Raises the same errors as `draft`."""
         if not (draft := await self.draft(document)).fields:
             return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
         return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
@@ -143,7 +154,7 @@ class Fleet:
             return None
 
     async def candidate(self, document: Document, rank_max: int) -> Judgment | None:
-        """As `judgment`, but None unless the device waits and has at most this rank."""
+        """Returns the device's judgment if it is waiting and its rank is at most `rank_max`, or None."""
         mark = marks.find(document, self.change.id)
         if (mark is not None and not mark.withdrawn) or rank_of(document, self.began_ms) > rank_max:
             return None
@@ -151,7 +162,10 @@ class Fleet:
         return found if found and found.outcome is Outcome.WAITING else None
 
     async def draft(self, document: Document) -> Draft:
-        """As `Change.draft`. It also raises INVALID if an active rollout has a prior claim to a field."""
+        """Returns what the change would do to a document.
+
+        Raises INVALID if `Change.draft` does, or if an active rollout has a prior claim to a field.
+        """
         for mark in document.record.marks:
             path = self.change.shared_path(marks.paths_of(mark))
             if path and mark.id != self.change.id and await self._neighbours.is_active(mark):
@@ -165,12 +179,12 @@ class Fleet:
         return draft
 
     async def _make_way(self) -> None:
-        """Call before a check of the schema."""
+        """Lets other work run if the schema is slow. Call this before validating against the schema."""
         if self._rules and schema.is_slow(self._rules):
             await self._store.take_turn()
 
     async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
-        """A repeat changes nothing, and has the same `given`."""
+        """Applies a step to the devices. Repeating the step changes nothing, and returns the same `given`."""
         response, written = pb.RolloutsStepResponse(), []
         for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
             part = devices[first : first + size]
@@ -224,7 +238,7 @@ class Fleet:
         return True
 
     async def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
-        """Takes back the group's present and replaced defaults. Returns whether there were any."""
+        """Takes back the group's current and replaced defaults. Returns whether there were any."""
         replaced = await self._neighbours.replaced(document, own)
         leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
         layers.merge_defaults(document, leaving)

@@ -20,9 +20,10 @@ NAMED_MAX: Final = 3
 
 
 async def forecast(store: Store, fleet: Fleet, rivals: list[Change]) -> tuple[Counter[str], Counter[int]]:
-    """Counts the devices by outcome, and the waiting ones by rank. Raises INVALID if it cannot start.
+    """Counts the devices by outcome, and the waiting ones by rank.
 
-    rivals: the active rollouts that share a field with it.
+    `rivals` are the active rollouts that share a field with this one. Raises INVALID if the rollout cannot
+    start.
     """
     plan, counts, by_rank, missing = fleet.change.plan, Counter[str](), Counter[int](), []
     for rival in rivals:
@@ -66,7 +67,7 @@ async def _outcome(fleet: Fleet, rivals: list[Change], document: Document) -> Ou
 
 
 def _contains_or_is_within(one: pb.RolloutPlan, other: pb.RolloutPlan) -> bool:
-    """Whether all future members of one group are also in the other."""
+    """Returns whether all future members of either group are also in the other group."""
     return any(
         inner.prefix.startswith(outer.prefix) and dict(outer.labels).items() <= dict(inner.labels).items()
         for inner, outer in ((one.selection, other.selection), (other.selection, one.selection))

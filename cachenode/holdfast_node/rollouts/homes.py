@@ -1,7 +1,8 @@
-"""Whether a rollout began in the namespace that has its name now. jobs/guards.py says how the two can differ.
+"""Checks whether a rollout began in the current namespace of its name, or in an earlier one.
 
-`Job.home` decides. A restore and a recovery keep the home of a namespace. Where the two homes differ, or the
-job has none because 0.3.0 stored it, only the devices can prove that the rollout belongs here.
+jobs/guards.py explains how the two can differ, and `Job.home` tells them apart. A restore and a recovery keep
+the home of a namespace. Where the two homes differ, or the job has none because 0.3.0 stored it, only the
+devices can prove that the rollout belongs here.
 """
 
 from __future__ import annotations
@@ -19,11 +20,17 @@ from holdfast_node.rollouts.fleet import documents
 from holdfast_node.rollouts.records import Record
 
 FIRST_HOMES: Final = (0, 1)
-"""Of namespaces that are older than any rollout: from before feature level 4, or from the cluster's start."""
+"""The homes of namespaces that are older than any rollout.
+
+They date from before feature level 4, or from the start of the cluster.
+"""
 
 
 async def belongs(record: Record, store: Store, home: int) -> bool:
-    """For a rollout whose job does not name this home. store: of the devices."""
+    """Returns whether a rollout belongs to this namespace although its job does not name `home`.
+
+    `store` holds the namespace's devices.
+    """
     job, mark = record.job, mark_id(record.job.id)
     if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):
         return True  # without a device at its start, nothing could prove it

@@ -1,7 +1,9 @@
-"""The rollouts of a document as layers over its desired section: who holds a field, and what lies below.
+"""Treats a document's rollouts as layers over its desired section.
 
-Invariant: after any undos, in any order, the section is as if those rollouts had never run. But where it
-had no value, a device that has fetched the rollout's gets what it reported before.
+The layers determine who holds a field, and which value lies below it.
+
+Invariant: after any undos, in any order, the section is as if those rollouts had never run. The exception is
+a field that had no value: a device that has fetched the rollout's value gets what it reported before.
 """
 
 from __future__ import annotations
@@ -17,14 +19,18 @@ _DECIDED: Final = (Holder.ROLLOUT, Holder.HAND, Holder.DEVICE)
 
 
 class Remainder(NamedTuple):
-    """A document without one rollout. later: each later mark, and its fields with their new predecessors."""
+    """A document without one rollout.
+
+    Attributes:
+        later: Each later mark, with its fields and their new predecessors.
+    """
 
     desired: Json
     later: list[tuple[Mark, list[Field]]]
 
 
 def field_over(values: Json, path: Path) -> Field:
-    """The field of a rollout that sets or deletes this path."""
+    """Returns the `Field` for a rollout that sets or deletes `path`, with the value that it replaces."""
     for depth, name in enumerate(path[:-1], 1):
         if type(values.get(name)) is not dict:
             return Field(path, depth, values.get(name))
@@ -33,7 +39,7 @@ def field_over(values: Json, path: Path) -> Field:
 
 
 def laid_over(values: Json, given: dict[Path, Any]) -> Json:
-    """A copy with these values. None deletes a field."""
+    """Returns a copy of `values` with `given` applied. A value of None deletes its field."""
     result = patches.merged({}, values)
     for path, value in given.items():
         marks.assign(result, path, value)
@@ -41,15 +47,19 @@ def laid_over(values: Json, given: dict[Path, Any]) -> Json:
 
 
 def held_paths(document: Document, mark: Mark) -> list[Path]:
-    """Of the fields that have the rollout's values: not taken back, set by hand or covered by a later one."""
+    """Returns the paths that still have the rollout's values.
+
+    These have not been taken back, set by hand or covered by a later rollout.
+    """
     covered = [path for later in _later(document, mark) for path in marks.paths_of(later)]
     return [path for path in marks.paths_of(mark) if not any(marks.overlap(path, it) for it in covered)]
 
 
 def without(document: Document, mark: Mark, present: Json, fallbacks: dict[Path, Any]) -> Remainder:
-    """Lifts the later layers and this one, and then lays the later ones again.
+    """Removes this layer and the later ones, and then reapplies the later ones.
 
-    present: the desired values. fallbacks: for those of its fields that have no predecessor.
+    `present` holds the current desired values, and `fallbacks` the values for the mark's fields that have no
+    predecessor.
     """
     desired, lifted = patches.merged({}, present), []
     for layer in [*reversed(_later(document, mark)), mark]:
@@ -78,7 +88,7 @@ def merge_defaults(document: Document, leaving: list[Mark]) -> None:
 
 
 def takes_default(document: Document, field: Field) -> bool:
-    """Whether nobody but a standing rollout has set or deleted the field."""
+    """Returns whether nobody but a standing rollout has set or deleted the field."""
     for mark in reversed(document.record.marks):
         for each in marks.fields_of(mark):
             if each.holder in _DECIDED and marks.overlap(each.path, field.path):

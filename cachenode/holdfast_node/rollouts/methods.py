@@ -28,19 +28,23 @@ _Change = pb.RolloutsChangeRequest
 
 
 class Methods:
-    """For one call. Methods raise HoldfastError."""
+    """Implements the Rollouts methods for one call. Methods raise HoldfastError."""
 
     def __init__(
         self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]], home: Callable[[], int]
     ) -> None:
-        """store: of the devices. prepare: makes room for a new job.
+        """Binds the methods to a namespace.
 
-        home: gives `Namespace.home` as it is at that moment.
+        Args:
+            store: The store of the devices.
+            records: The rollouts of the namespace.
+            prepare: Makes room for a new job.
+            home: Returns the current `Namespace.home`.
         """
         self._store, self._records, self._prepare, self._home = store, records, prepare, home
 
     async def _own(self, name: str) -> Record:
-        """The rollout. Raises CONDITION_FAILED if it began in another namespace of this name."""
+        """Returns the rollout, or raises CONDITION_FAILED if it began in another namespace of this name."""
         while (record := await self._records.get(name)).job.home != (home := self._home()):
             if not await homes.belongs(record, self._store, home):
                 raise homes.other_home(record.job)
@@ -88,7 +92,10 @@ class Methods:
                 return response
 
     async def _repeated(self, request: pb.RolloutsStartRequest) -> pb.Rollout:
-        """The rollout of an earlier attempt. Raises INVALID if the name is another's."""
+        """Returns the rollout that an earlier attempt of this request created.
+
+        Raises INVALID if the name belongs to another job.
+        """
         found = await self._records.find(request.name)
         path = f"{request.namespace}/{request.name}"
         if found is None:
@@ -160,7 +167,7 @@ class Methods:
         return await (await self._fleet(record)).step(step, record.saved["batch"][:BATCH_MAX])
 
     async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
-        """The rollout. Raises CONDITION_FAILED unless it has saved this step, and still allows it."""
+        """Returns the rollout if it has saved this step and still allows it, or raises CONDITION_FAILED."""
         record = await self._own(request.name)
         if (record.job.id, record.saved.get("step")) != (request.id, request.step):
             raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
@@ -178,7 +185,7 @@ def _check_start(request: pb.RolloutsStartRequest) -> None:
 
 
 def _wanted(record: Record, action: int) -> tuple[str, bool]:
-    """The goal after an action, and whether the job is then paused."""
+    """Returns the goal after an action, and whether the job is then paused."""
     if action == _Change.ACTION_UNDO:
         return Goal.UNDO, False
     if action not in {_Change.ACTION_PAUSE, _Change.ACTION_RESUME, _Change.ACTION_ABORT}:

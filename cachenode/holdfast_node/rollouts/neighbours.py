@@ -20,7 +20,10 @@ class _Neighbour(NamedTuple):
 
 
 class Neighbours:
-    """For one call, which reads their jobs when it first needs them. Methods raise HoldfastError."""
+    """Looks up other rollouts during one call, reading each job when it is first needed.
+
+    Methods raise HoldfastError.
+    """
 
     def __init__(self, records: Records, own: Record, change_of: Callable[[Record], Change]) -> None:
         self._records, self._own, self._change_of = records, own, change_of
@@ -29,7 +32,7 @@ class Neighbours:
         self._listing = asyncio.Lock()
 
     async def _find(self, mark: Mark) -> _Neighbour | None:
-        """None: its job was deleted."""
+        """Returns the rollout that made the mark, or None if its job was deleted."""
         if mark.id not in self._by_mark:
             record = await self._records.find(mark.name)
             if record and mark_id(record.job.id) == mark.id:
@@ -41,7 +44,7 @@ class Neighbours:
         return found is not None and found.is_active
 
     async def older_groups(self) -> list[Change]:
-        """The active standing rollouts that were started before this one."""
+        """Returns the active standing rollouts that were started before this one."""
         async with self._listing:
             if self._older is None:
                 older = [it for it in await self._records.active() if it.seniority < self._own.seniority]
@@ -49,9 +52,10 @@ class Neighbours:
         return self._older
 
     async def replaced(self, document: Document, own: Mark | None) -> list[tuple[Mark, Change | None]]:
-        """The ended standing rollouts whose defaults a device loses when it is outside this one's group.
+        """Returns the ended standing rollouts whose defaults a device loses outside this rollout's group.
 
-        own: this rollout's mark. They come oldest first, and without a change if their job was deleted.
+        `own` is this rollout's mark. The oldest rollout comes first, and a rollout whose job was deleted has
+        None as its change.
         """
         found: list[tuple[Mark, Change | None]] = []
         given = marks.paths_of(own) if own is not None else []

@@ -22,7 +22,7 @@ _NUMBERS: Final = {  # default, lowest, highest
 
 
 def complete(plan: pb.RolloutPlan) -> None:
-    """Fills in the defaults. Raises INVALID."""
+    """Fills in the plan's defaults, and raises INVALID if the plan is not valid."""
     for name, (default, lowest, highest) in _NUMBERS.items():
         if not plan.HasField(name):  # type: ignore[arg-type]  # the stub wants a literal
             setattr(plan, name, default)
@@ -58,5 +58,5 @@ def _check_values(plan: pb.RolloutPlan) -> None:
 
 
 def canary_size(plan: pb.RolloutPlan, total: int) -> int:
-    """A share is rounded down, so that it is never exceeded by more than the one device that it needs."""
+    """Returns the number of canary devices. A percentage is rounded down, but gives at least one device."""
     return plan.canary_devices or max(1, math.floor(round(total * plan.canary_percent / 100, 6)))

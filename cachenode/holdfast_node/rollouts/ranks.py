@@ -1,6 +1,6 @@
-"""The order in which devices get a change: those that were heard last come first, in random order.
+"""The order in which devices get a change: recently heard devices first, and otherwise random.
 
-A device that is offline wastes its place in a stage, because that place is never given to another.
+An offline device wastes its slot in a stage, because that slot is never given to another device.
 """
 
 from __future__ import annotations
@@ -13,20 +13,24 @@ from holdfast._shared.documents.document import Document
 from holdfast._shared.rollouts import RANK_MAX
 
 LOTS: Final = 1024
-"""The ranks of one class of ages."""
+"""The number of ranks in one age class."""
 NEVER_HEARD: Final = RANK_MAX // LOTS
 MINUTE_MS: Final = 60_000
 
 
 def rank_of(document: Document, began_ms: int) -> int:
-    """Ages count from the rollout's start, so a rank never rises: under 1 minute, under 2, 4, 8 and so on."""
+    """Returns a device's rank, by how long it had been silent when the rollout began.
+
+    The age classes are under 1 minute, under 2, 4, 8 and so on. Ages count from the rollout's start, so a
+    rank never rises.
+    """
     heard_ms = document.heard_ms
     age = (max(0, began_ms - heard_ms) // MINUTE_MS).bit_length() if heard_ms else NEVER_HEARD
     return age * LOTS + zlib.crc32(f"{document.device} {began_ms}".encode()) % LOTS
 
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:
-    """The ranks up to which there are as many devices as the canary, twice as many, four times and so on."""
+    """Returns the ranks that cover as many devices as the canary, twice as many, four times and so on."""
     cuts, seen = list[int](), 0
     for rank in sorted(ranks):
         seen += ranks[rank]

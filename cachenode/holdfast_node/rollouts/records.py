@@ -1,4 +1,4 @@
-"""Rollouts among the jobs of the cluster (docs/design/jobs.md): reads, creates and changes their keys.
+"""Reads, creates and changes the jobs that store rollouts (docs/design/jobs.md).
 
 Invariant: a rollout is created only if no other one of its namespace was created since `guard` was read.
 """
@@ -33,12 +33,12 @@ from holdfast_node.jobs.listing import abort_reason, read_jobs
 from holdfast_node.rollouts import plans, ranks
 
 GUARD: Final = ".rollouts"
-"""Among the states. No job can have this name."""
+"""The name of the guard key, which is stored among the job states. No job can have this name."""
 LISTED_IN_A_TURN: Final = 10
-"""After decoding so many, a list lets the node's other work run."""
+"""The number of rollouts that a list decodes before it lets the node's other work run."""
 LISTED_BYTES_MAX: Final = 1024
 OTHER_BYTES: Final = 1024
-"""About what the status and the keys of a job take."""
+"""The approximate size of a job's status and keys."""
 _NEW_FIELDS: Final = (
     "namespace",
     "name",
@@ -56,7 +56,7 @@ _DAMAGED: Final = (ValueError, TypeError, LookupError, AttributeError, Recursion
 
 @dataclass
 class Record:
-    """A stored rollout. saved: the state of its job, see holdfast_worker/rollout/stages.py."""
+    """A stored rollout. `saved` is the state of its job, as defined in holdfast_worker/rollout/stages.py."""
 
     entry: Entry
     plan: pb.RolloutPlan
@@ -72,17 +72,17 @@ class Record:
 
     @property
     def state(self) -> str:
-        """As Rollout.state."""
+        """The rollout's state, as the API reports it in Rollout.state."""
         return state_of(self.goal, self.saved, self.job.generation, is_paused=self.job.paused)
 
     @property
     def is_active(self) -> bool:
-        """Whether it may still give its change to a device."""
+        """Whether the rollout may still give its change to a device."""
         return self.state in {"running", "paused", "standing"}
 
     @property
     def seniority(self) -> tuple[int, str]:
-        """Sorts rollouts by their start."""
+        """A key that sorts rollouts by their start."""
         return self.job.created_ms, self.job.name
 
     @property
@@ -90,7 +90,10 @@ class Record:
         return self.state not in ENDS and self.state != "paused"
 
     def problem(self, entry: Entry) -> str:
-        """As Rollout.problem. entry: of its job, with status and lease."""
+        """Returns what is holding up the rollout, for Rollout.problem, or an empty string.
+
+        `entry` is the entry of its job, with the status and the lease.
+        """
         if not self.needs_worker:
             return ""
         problem = _job_problem(entry)
@@ -99,7 +102,10 @@ class Record:
         return problem and f"the change is not taken back yet, so devices can still fetch it: {problem}"
 
     def set_devices(self, counts: Counter[str], by_rank: Counter[int]) -> None:
-        """Completes a new record. by_rank: the devices whose answers would prove something."""
+        """Stores the device counts and the canary size in a new record.
+
+        `by_rank` counts the devices whose answers would prove something.
+        """
         canary = plans.canary_size(self.plan, total := counts.total())
         cuts = ranks.cuts_of(by_rank, canary)
         self.job.settings.update(total=total, counts=dict(counts), canary=canary, cuts=cuts)
@@ -128,7 +134,10 @@ def _job_problem(entry: Entry) -> str:
 
 
 def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:
-    """It has no devices until `set_devices`. Raises INVALID if it is too large."""
+    """Builds the record of a new rollout, or raises INVALID if it is too large.
+
+    The record has no devices until `set_devices` is called.
+    """
     settings = {
         "plan": json_format.MessageToDict(request.plan, preserving_proto_field_name=True),
         "goal": Goal.RUN.value, "request_id": request.request_id,
@@ -146,7 +155,7 @@ def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> 
 
 
 def _check_size(settings: dict[str, Any]) -> None:
-    """A larger job counts as damaged."""
+    """Raises INVALID if the settings are so large that the job would count as damaged."""
     if (size := len(json.dumps(settings))) > DEFINITION_BYTES_MAX:
         advice = "give the devices a label instead of listing them"
         raise invalid(
@@ -155,9 +164,9 @@ def _check_size(settings: dict[str, Any]) -> None:
 
 
 def _outline(entry: Entry) -> Record | None:
-    """The record with an empty plan, which takes a small part of the time.
+    """Returns the record with an empty plan, which is much faster than decoding the plan.
 
-    None for another kind of job, and for a damaged one: any administrator can write these keys.
+    Returns None for another kind of job, and for a damaged one, since any administrator can write these keys.
     """
     with suppress(*_DAMAGED):
         if entry.job.kind == KIND and entry.job.generation > 0:
@@ -167,7 +176,7 @@ def _outline(entry: Entry) -> Record | None:
 
 
 def _completed(record: Record) -> pb.Rollout | None:
-    """Gives an outline its plan, and returns its message. None: it is damaged."""
+    """Decodes the plan of an outline and returns the rollout's message, or None if it is damaged."""
     with suppress(*_DAMAGED, HoldfastError):
         json_format.ParseDict(record.job.settings["plan"], record.plan, ignore_unknown_fields=True)
         plans.complete(record.plan)
@@ -181,7 +190,7 @@ def _record(entry: Entry) -> Record | None:
 
 
 async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
-    """As Rollouts.List. Only the plans of those listed are decoded."""
+    """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
     outlines, found = [], list[pb.Rollout]()
     for number, entry in enumerate(entries, 1):
         if (record := _outline(entry)) is not None:
@@ -222,7 +231,7 @@ class Records:
         return (await self._read(STATES, GUARD))[1]
 
     async def is_taken(self, name: str) -> bool:
-        """By any kind of job."""
+        """Returns whether a job of any kind has this name."""
         return bool((await self._read(DEFINITIONS, name))[1])
 
     async def find(self, name: str) -> Record | None:
@@ -242,17 +251,17 @@ class Records:
         return (await read_jobs(self._jobs, [f"{part}{self._namespace}/" for part in parts])).entries
 
     async def active(self) -> list[Record]:
-        """Oldest first. Only their plans are decoded."""
+        """Returns the active rollouts, oldest first. No other plans are decoded."""
         outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES)))
         found = [each for each in outlines if each.is_active and _completed(each) is not None]
         return sorted(found, key=lambda each: each.seniority)
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
-        """As Rollouts.List."""
+        """Returns the namespace's rollouts for Rollouts.List."""
         return await listed(await self._entries(*PARTS), limit)
 
     async def problem(self, record: Record) -> str:
-        """As Rollout.problem."""
+        """Reads the job's status and lease, and returns the text for Rollout.problem."""
         if not record.needs_worker:
             return ""
         status, _ = await self._read(STATUSES, record.job.name)
@@ -260,7 +269,7 @@ class Records:
         return record.problem(entry_of(record.job.path, 0, record.entry.definition, status, lease or None))
 
     async def create(self, record: Record, guard: int) -> bool:
-        """False: the name is taken, or `guard` has changed."""
+        """Stores a new rollout. Returns False if the name is taken or `guard` has changed."""
         definition, *others = (self._key(part, record.job.name) for part in PARTS)
         guard_key = self._key(STATES, GUARD)
         compares = [{"key": definition, "revision": 0}, {"key": guard_key, "revision": guard}]
@@ -290,7 +299,7 @@ class Records:
         return await self._txn([{"key": key, "revision": old.revision}], [put])
 
     async def set_home(self, record: Record, home: int) -> None:
-        """Does nothing if another change came first."""
+        """Stores the job's home, unless another change came first."""
         await set_home(self._jobs, record.entry, home)
 
     async def _txn(self, compares: list[Any], steps: list[Any]) -> bool:
@@ -303,7 +312,7 @@ def _put(key: bytes, value: object) -> Any:
 
 
 def awaited(found: pb.Rollout) -> str:
-    """What must happen before the rollout continues. Empty: it has ended, or was not started."""
+    """Describes what the rollout is waiting for, or returns "" if it has ended or was not started."""
     if found.state == "running":
         return _awaited_in_stage(found)
     if found.state == "undoing" and (count := found.counts.get("reverting", 0)):

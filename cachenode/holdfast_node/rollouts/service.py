@@ -31,11 +31,14 @@ from holdfast_node.rollouts.records import Records, listed
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
 POLL_S: Final = 0.05
 ENDED_SHARES_MIN: Final = 16
-"""The ended rollouts of a namespace get one share of the room for jobs, and those of all at most half."""
+"""The minimum number of shares into which the storage for jobs is divided.
+
+The ended rollouts of a namespace get one share, and those of all namespaces at most half of the storage.
+"""
 
 
 class RolloutsService:
-    """See the module docstring."""
+    """Checks the namespace of each Rollouts call, and passes the call to `Methods`."""
 
     def __init__(
         self,
@@ -52,7 +55,7 @@ class RolloutsService:
         )
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the methods for the ports to serve."""
         return methods_of(pb, "Rollouts", {name: partial(self._serve, name.lower()) for name in NAMES})
 
     async def _serve(self, method: str, request: Any, call: Call) -> Any:
@@ -103,7 +106,7 @@ class RolloutsService:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
             except InvalidError as problem:
-                # The name is refused if it exists, or if there is no room for another.
+                # The name is refused if it exists, or if the limit on namespaces is reached.
                 others = self._core.namespaces.keys() - {JOBS_NAMESPACE}
                 if problem.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
                     raise

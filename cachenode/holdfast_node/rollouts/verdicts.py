@@ -16,7 +16,11 @@ from holdfast_node.rollouts import layers
 
 
 class Judgment(NamedTuple):
-    """As RolloutDevice. is_bad: of a device that is KEPT, which is otherwise unknown."""
+    """A device's outcome in a rollout, as RolloutDevice reports it.
+
+    Attributes:
+        is_bad: Whether a KEPT device counts as bad rather than unknown.
+    """
 
     outcome: Outcome
     detail: str = ""
@@ -24,12 +28,16 @@ class Judgment(NamedTuple):
 
 
 class Judge:
-    """For a device that was given the change. Times count from the creation of its document."""
+    """Judges a device that was given the change. Times count from the creation of its document."""
 
     def __init__(
         self, plan: pb.RolloutPlan, values: dict[Path, Any], document: Document, mark: Mark, run: int
     ) -> None:
-        """values: of the plan. run: that of the MQTT bridge whose notes are valid; 0: none."""
+        """Prepares to judge one document.
+
+        `values` are the plan's values. `run` identifies the run of the MQTT bridge whose connection records
+        are valid, or is 0 if there is none.
+        """
         self._plan, self._values, self._document, self._mark, self._run = plan, values, document, mark, run
         self._record, self._confirmations = document.record, Confirmations(document.record)
         self._now_ms = document.now_ms - document.record.created_ms
@@ -64,7 +72,7 @@ class Judge:
         return found
 
     def _of_undo(self) -> Judgment | None:
-        """None: the device runs no value that was taken back."""
+        """Judges the undo, or returns None if the device runs no value that was taken back."""
         mark, confirmations, objections = self._mark, self._confirmations, []
         for path, value, _ in marks.restored_of(mark):
             own, present = self._values.get(path), patches.at(confirmations.desired, path)
@@ -92,7 +100,11 @@ class Judge:
         return Judgment(Outcome.KEPT, found.detail, is_bad=found.outcome is Outcome.FAILED and has_received)
 
     def _by_rule(self, objection: str, soak_ms: int) -> Judgment:
-        """SUCCEEDED is good and FAILED bad. PENDING is unknown, and so is TRYING, which time will decide."""
+        """Applies the rule that a rollout and its undo share.
+
+        SUCCEEDED counts as good and FAILED as bad. PENDING is unknown, and so is TRYING, which time will
+        decide.
+        """
         if objection:
             return Judgment(Outcome.FAILED if self._is_due else Outcome.TRYING, objection)
         soaked_ms = signs.soak_start(self._confirmations, self._mark) + soak_ms
@@ -108,7 +120,10 @@ class Judge:
         return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
 
     def _soaking(self) -> Judgment:
-        """After the first sign against it, a device has the deadline to come back for good."""
+        """Judges a device during its soak time.
+
+        After the first sign of a crash, a device has until the deadline to come back for good.
+        """
         trial = self._mark.trial
         if not (trial.away or trial.signs_ms):
             return Judgment(Outcome.TRYING, "its soak time is running")
@@ -123,7 +138,7 @@ class Judge:
         return self._in_doubt(first_sign_ms, f"{detail}. {advice}")
 
     def _unreceived(self) -> Judgment | None:
-        """If the bridge may have sent the values to a device that was asleep."""
+        """Judges a device that may have been asleep when the bridge sent the values, or returns None."""
         trial, noted = self._mark.trial, self._record.connection
         if not marks.may_have_missed(self._mark):
             return None
@@ -138,18 +153,24 @@ class Judge:
         return None
 
     def _in_doubt(self, since_ms: int, detail: str) -> Judgment:
-        """A device that may sleep or may have crashed is never bad, but holds up its stage for a while."""
+        """Judges a device that may be asleep or may have crashed.
+
+        Such a device never counts as bad, but holds up its stage for a while.
+        """
         patience_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else signs.BRIEF_MS)
         return Judgment(Outcome.TRYING if self._now_ms < since_ms + patience_ms else Outcome.PENDING, detail)
 
 
 def undo_soak_ms(plan: pb.RolloutPlan) -> int:
-    """The earlier values have run before, so nobody should wait for them for days."""
+    """Returns the soak time of an undo, which is capped at the deadline.
+
+    The earlier values have run before, so nobody should wait for them for days.
+    """
     return min(plan.soak_ms, plan.deadline_ms)
 
 
 def _without_fields(mark: Mark) -> Judgment:
-    """For a device on which the rollout holds no field."""
+    """Judges a device on which the rollout holds no field."""
     fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
     if not fields:
         return Judgment(Outcome.UNDONE)

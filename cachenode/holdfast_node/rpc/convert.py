@@ -35,7 +35,7 @@ from holdfast_node.v1 import frame_pb2 as private
 
 
 def parsed(kind: Any, data: bytes) -> Any:
-    """A request of this message class. Raises INVALID."""
+    """Parses a request of the given message class, or raises INVALID."""
     try:
         if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
             is_restore = kind.DESCRIPTOR.file is backup_pb2.DESCRIPTOR
@@ -55,14 +55,14 @@ def _unparsed(problem: WireError, expected: str) -> HoldfastError:
 
 
 def range_texts(request: Any) -> list[str]:
-    """Which of the fields prefix_text, start_text and end_text are given."""
+    """Returns which of the fields prefix_text, start_text and end_text are set."""
     return [name for name in ("prefix_text", "start_text", "end_text") if request.HasField(name)]
 
 
 def fill_range(keys: pb.KeyRange, request: Any, field: str) -> None:
-    """Takes a range from prefix_text, or start_text and end_text, if they are given.
+    """Fills a range from prefix_text, or from start_text and end_text, if they are set.
 
-    field: the name of the range in bytes, which they exclude. Raises INVALID.
+    Raises INVALID if the range is also given in bytes. `field` names that range in the error.
     """
     given = range_texts(request)
     if not given:
@@ -91,7 +91,7 @@ def frame_of(data: bytes) -> private.RawStreamRequest:
 
 
 def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastError | None:
-    """The limit that a frame exceeds, if any."""
+    """Returns an error if the frame exceeds a limit, or else None."""
     if size_bytes > limits.FRAME_BYTES_MAX:
         return invalid("", f"a frame may have {limits.FRAME_BYTES_MAX} bytes, this one has {size_bytes}")
     if len(frame.operations) > limits.FRAME_OPERATIONS_MAX:
@@ -104,12 +104,12 @@ def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastE
 
 
 def too_many_operations(count: int) -> HoldfastError:
-    """Refuses a frame."""
+    """Returns the error for a frame with too many operations."""
     return invalid("operations", f"may be {limits.FRAME_OPERATIONS_MAX} in one frame, these are {count}")
 
 
 def session_of(hello: bytes) -> bytes:
-    """The session's id. Raises INVALID."""
+    """Returns the session id in an encoded Hello, or raises INVALID."""
     try:
         message = parse(pb.Hello, hello)
     except WireError:
@@ -134,9 +134,9 @@ def watch_request_of(data: bytes) -> pb.WatchRequest:
 
 
 def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRange, KeyRange | None]:
-    """The places to watch, and the key range within them (None: all keys). Validated like a scan.
+    """Returns the places to watch, and the key range within them, or None for all keys.
 
-    Raises HoldfastError.
+    The range is validated like a scan's, which may raise HoldfastError.
     """
     scan = pb.Operation(sequence=1, scan=pb.Scan(range=start.range))
     fill_range(scan.scan.range, start, "range")
@@ -151,7 +151,7 @@ def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRa
 
 
 def watch_point(start: pb.WatchStart) -> tuple[int, int] | None:
-    """The point to resume from, as (group, revision)."""
+    """Returns the point to resume from as (group, revision), or None if there is none."""
     if not start.HasField("from"):
         return None
     point: pb.WatchPoint = getattr(start, "from")  # `from` is a Python keyword
@@ -195,7 +195,7 @@ def watch_message(
 def _watch_response(
     watch: int, group: int, part: WatchBatch, cluster_id: str, incarnation: int, feature_level: int
 ) -> private.RawWatchResponse:
-    """One batch as a response. Its resume point may belong to an earlier group of the same range."""
+    """Converts one batch to a response. Its resume point may belong to an earlier group of the same range."""
     point = b""
     if part.revision is not None:
         place = pb.WatchPoint(

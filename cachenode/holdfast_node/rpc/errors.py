@@ -65,7 +65,7 @@ _CODES: dict[Reason, Code] = {
 
 
 def code_of(problem: HoldfastError) -> Code:
-    """The gRPC status of an error."""
+    """Returns the gRPC status code for an error."""
     code = _CODES[problem.reason]
     if problem.outcome is Outcome.UNKNOWN and code is Code.UNAVAILABLE:
         return Code.UNKNOWN
@@ -73,9 +73,10 @@ def code_of(problem: HoldfastError) -> Code:
 
 
 def status_of(problem: HoldfastError, code: Code | None = None, *, may_repeat: bool = True) -> StatusError:
-    """The status that ends a call with this error.
+    """Returns the status that ends a call with this error.
 
-    code: if it differs from the error's own. may_repeat: False: a retry policy must not send the call again.
+    `code` overrides the error's own status code. If `may_repeat` is False, the status tells retry policies
+    not to send the call again.
     """
     status, message = code or code_of(problem), _cut(str(problem))
     trailers = _trailers(problem, status, message)
@@ -88,7 +89,7 @@ def status_of(problem: HoldfastError, code: Code | None = None, *, may_repeat: b
 
 
 def unimplemented(path: str) -> StatusError:
-    """The status of a call to a method that a port does not have."""
+    """Returns the status for a call to a method that the port does not have."""
     name = path.removeprefix("/holdfast.v1.")[:200]
     message = (
         f"holdfast.v1 has no method {name} on this port; server reflection lists the methods of the main port"
@@ -97,7 +98,7 @@ def unimplemented(path: str) -> StatusError:
 
 
 def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
-    """The full error as trailing metadata, with as many map entries as fit."""
+    """Encodes the full error as trailing metadata, with as many map entries as fit."""
     detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(problem, DETAIL_BYTES_MAX))
     details = private.RpcStatus(code=code, message=message, details=[detail])
     is_late = problem.field == "sequence" and problem.reason is Reason.CONDITION_FAILED
@@ -110,7 +111,7 @@ def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
 
 
 def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
-    """The encoded error, with as many map entries as fit."""
+    """Encodes the error with as many map entries as fit into `bytes_max`."""
     message = messages.error_message(problem)
     message.message, message.field = _cut(message.message), _cut(message.field)
     message.text_truncated = any(map(_is_cut, (message.message, message.field)))
@@ -130,12 +131,12 @@ def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
 
 
 def _is_cut(text: str) -> bool:
-    """Whether `_cut` has shortened it, on this node or on the one that the error comes from."""
+    """Returns whether `_cut` has shortened the text, here or on the node that the error came from."""
     return text.endswith("...") and len(text.encode()) >= MESSAGE_BYTES_MAX - 3  # a character may be dropped
 
 
 def _cut(text: str) -> str:
-    """The text, or its beginning when it is too long for a trailer."""
+    """Truncates text that is too long for a trailer."""
     data = text.encode(errors="replace")
     if len(data) <= MESSAGE_BYTES_MAX:
         return data.decode()

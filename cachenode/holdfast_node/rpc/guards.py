@@ -15,13 +15,13 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler, Method
 
 Guard = Callable[[Handler, Any, Call], Awaitable[Any]]
-"""Takes the handler that it guards, and the handler's arguments."""
+"""A function that is called with the guarded handler and that handler's arguments."""
 Guards = Mapping[str, Guard]
-"""By SERVICE/METHOD."""
+"""A feature's guards, keyed by SERVICE/METHOD."""
 
 
 def guarded(methods: Iterable[Method], *features: Guards) -> list[Method]:
-    """The methods with the guards of these features. The first feature sees a call first."""
+    """Wraps the methods in the guards of these features. The first feature sees a call first."""
     by_path = {method.path: method for method in methods}
     for guards in reversed(features):
         for name, guard in guards.items():

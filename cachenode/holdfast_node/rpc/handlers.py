@@ -33,7 +33,10 @@ OURS = "/holdfast.v1."
 
 
 def _may_write(method: Method) -> bool:
-    """Whether it is unary and may have an effect. A late read does no harm, and its caller may still wait."""
+    """Returns whether the method is unary and may have an effect.
+
+    Only such calls are refused after a pause. A late read does no harm, and its caller may still be waiting.
+    """
     if method.is_quick:
         return method.refusal is not None
     return not (method.gives_stream or method.path.rpartition("/")[2].startswith(("Get", "List")))
@@ -49,7 +52,10 @@ class Handlers:
         methods: Iterable[Method],
         check_majority: Callable[[], None] = lambda: None,
     ) -> None:
-        """check_majority: raises HoldfastError if this node is outside the majority."""
+        """Registers the methods.
+
+        `check_majority` raises HoldfastError if this node is outside the majority.
+        """
         self._context = context
         self._check_majority = check_majority
         self._gate = context.gate
@@ -62,18 +68,21 @@ class Handlers:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def find(self, path: bytes) -> Method:
-        """The method with this path. If there is none, one that answers UNIMPLEMENTED."""
+        """Returns the method with this path, or else a method that answers UNIMPLEMENTED."""
         return self._methods.get(path) or Method(
             path[:200].decode(errors="replace"), None, None, takes_stream=True, gives_stream=True
         )
 
     def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError:
-        """For a call that its port refuses."""
+        """Counts a call that its port has refused, and returns the status for it."""
         self._context.traffic.failed(problem.reason)
         return errors.status_of(problem, code)
 
     def start(self, method: Method, data: bytes, call: Call) -> None:
-        """Serves a call, and ends it with `Call.finish`. data: the request, unless it is a stream."""
+        """Serves a call, and ends it with `Call.finish`.
+
+        `data` is the request, unless the method takes a stream.
+        """
         tracer = self._context.tracer
         if tracer is not None and (call.traceparent[54:55] in SAMPLED_DIGITS or tracer.has_ratio):
             self._trace(tracer, method, call)
@@ -95,7 +104,10 @@ class Handlers:
             self._spawn(self._serve(method, data, call), call)
 
     def _trace(self, tracer: Tracer, method: Method, call: Call) -> None:
-        """A node starts traces only for keys and devices, not for probes or the calls of other nodes."""
+        """Starts a span for a sampled unary call, and exports it when the call ends.
+
+        A node starts new traces only for keys and devices, not for probes or for the calls of other nodes.
+        """
         if method.gives_stream or not (call.traceparent or method.is_quick):
             return
         if (span := tracer.start(call.traceparent, call.began, call.tracestate)) is None:
@@ -139,7 +151,11 @@ class Handlers:
         self._start_quick(method, data, call)
 
     def _needs_sure_rights(self, method: Method, call: Call) -> bool:
-        """Probes, the local administrator and the nodes themselves must be able to repair a cluster."""
+        """Returns whether the call must wait while the access table is in doubt.
+
+        Probes, the local administrator and the nodes themselves do not wait, because they must be able to
+        repair a cluster.
+        """
         name, caller = self._names[method.path], call.caller
         if name == method.path and self._open[name.split(".")[1]]:
             return False
@@ -167,7 +183,7 @@ class Handlers:
         except asyncio.CancelledError:
             if call.is_over:
                 raise
-            # Not the call, but something that its handler awaited was cancelled.
+            # Something that the handler awaited was cancelled, rather than the call itself.
             lost = error(Reason.STOPPED, "the node is shutting down", outcome=Outcome.UNKNOWN)
             self._finish(method, call, lost)
 

@@ -20,7 +20,10 @@ _STATUSES = {True: _Response.SERVING, False: _Response.NOT_SERVING, None: _Respo
 
 
 def methods(health: HealthReporter, others: Iterable[Method]) -> list[Method]:
-    """What the ports serve. others: the other methods of the node; their services have the node's status."""
+    """Returns the methods of the health service.
+
+    `others` are the node's other methods, whose services report the node's status.
+    """
     services = {"grpc.health.v1.Health", *(method.path.split("/")[1] for method in others)}
 
     def status_of(name: str) -> Any:

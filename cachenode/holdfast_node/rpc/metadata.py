@@ -16,7 +16,7 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Method
 from holdfast_node.rpc import convert
 
-# Their field `name` is a namespace. It has no default, so that none is deleted by accident.
+# In these methods, the field `name` is a namespace. It has no default, so that none is deleted by accident.
 _BY_NAME: Final = frozenset((
     "Placement/SetNamespace", "Placement/DeleteNamespace", "Placement/GetNamespaceFigures",
     "Placement/GetReadSample",
@@ -25,7 +25,10 @@ _NAMESPACE_CHARACTERS_MAX: Final = 255
 
 
 def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes:
-    """The request with its namespace. name: Service/Method. Raises INVALID."""
+    """Validates the metadata, and returns the request with its namespace filled in.
+
+    `name` has the form Service/Method. Raises INVALID if the metadata does not fit the call.
+    """
     if metadata.idempotency_key is not None:
         _check_text(IDEMPOTENCY_KEY, metadata.idempotency_key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
         if method.takes_stream:
@@ -48,7 +51,7 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
 
 
 def conflict(namespace: str, named: str) -> HoldfastError:
-    """Refuses a request that names another namespace than its metadata."""
+    """Returns the error for a request that names a different namespace from its metadata."""
     return invalid(
         NAMESPACE_KEY, f"is {namespace!r}, but the request names {named!r:.80}: remove one of them"
     )

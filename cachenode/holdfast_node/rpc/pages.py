@@ -1,4 +1,4 @@
-"""Who may read an HTTP page. Probes are always open."""
+"""Authorizes requests for HTTP pages. Probes are always open."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from holdfast_node.requests.caller import Caller, Credentials
 
 
 def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None:
-    """The answer to a caller without the permission to monitor; None if it has it."""
+    """Returns an error page unless the caller may read the path, which needs the monitor permission."""
     if path in ("/healthz", "/readyz"):
         return None
     if not gate.is_known.is_set() or gate.is_in_doubt():

@@ -39,12 +39,15 @@ METHOD = "ServerReflectionInfo"
 OLD_SERVICE = "grpc.reflection.v1alpha.ServerReflection"
 SERVICE = "grpc.reflection.v1.ServerReflection"
 REQUEST_BYTES_MAX = 1024
-"""A request names one file or symbol. The library keeps it until the next one."""
+"""The maximum size of a reflection request, which names only one file or symbol.
+
+The library keeps each request until the next one arrives.
+"""
 
 
 def methods() -> list[Method]:
-    """The methods of both versions, for all public services of a node."""
-    pool = DescriptorPool()  # of its own: the default pool also has the messages between nodes
+    """Returns the reflection methods of both versions, which describe all public services of a node."""
+    pool = DescriptorPool()  # not the default pool, which also has the messages between nodes
     ours = (
         cache_pb2,
         changes_pb2,
@@ -90,7 +93,7 @@ def _add(pool: DescriptorPool, file: FileDescriptor) -> None:
 
 
 def _current_version() -> FileDescriptorProto:
-    """The file of grpc.reflection.v1, made from that of v1alpha."""
+    """Derives the descriptor of grpc.reflection.v1 from the v1alpha descriptor."""
     old = FileDescriptorProto.FromString(reflection_pb2.DESCRIPTOR.serialized_pb)
     old.name = "grpc/reflection/v1/reflection.proto"
     old.options.ClearField("deprecated")

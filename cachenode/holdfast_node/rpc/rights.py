@@ -1,4 +1,4 @@
-"""What a caller needs for each gRPC method, and the audit records of administrative calls.
+"""The permissions that each gRPC method needs, and the audit records of administrative calls.
 
 Invariant: a method that is not listed here needs an administrator of the cluster.
 """
@@ -48,8 +48,8 @@ DATA: Final = frozenset(
         *(f"Devices/{name}" for name in (*_ON_DEVICES, *_ON_FLEETS)),
     )
 )
-"""Their handlers check each operation."""
-# Their handlers answer with what the caller may see.
+"""The data methods, whose handlers check the permissions of each operation."""
+# The handlers of these methods return only what the caller may see.
 _FOR_ANY_USER: Final = frozenset((
     "Access/WhoAmI", "Cache/History", "Placement/GetMap", "Placement/WatchMap", "Placement/ListNamespaces",
     "Cluster/GetStatus", "Cluster/ListJobs", "Cluster/ListEvents", "Cluster/ListSamples", "Cache/GetTime",
@@ -68,7 +68,7 @@ _NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NA
     "Backup/WriteRecords", "Rollouts/Get", "Rollouts/List", "Rollouts/Survey", "Rollouts/Step",
 }  # fmt: skip
 REQUEST_BYTES_MAX: Final = 16 << 10
-"""A larger request is recorded without its fields."""
+"""The size above which a request is recorded without its fields."""
 
 
 def authorize(caller: Caller, method: str, request: Any) -> None:
@@ -99,7 +99,7 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
 
 
 def _administers(grants: Grants, method: str, request: Any) -> bool:
-    """Whether the method is about one namespace, on which the caller has the admin permission."""
+    """Returns whether the method concerns one namespace, which the caller administers."""
     if method.startswith(("Mirrors/", "Rollouts/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
     if method == "Access/ListRevocations":
@@ -130,7 +130,10 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
 
 
 def _without_values(start: Any) -> Any:
-    """A copy of the request. Settings may be secrets, and a long list would leave the record no fields."""
+    """Copies a Rollouts.Start request for the audit log, without its values or a long device list.
+
+    Settings may be secrets, and a long list would leave the record without any fields.
+    """
     copy = deepcopy(start)
     copy.plan.ClearField("desired")
     if copy.ByteSize() > REQUEST_BYTES_MAX:

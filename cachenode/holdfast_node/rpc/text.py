@@ -14,16 +14,19 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 
 TEXT_BYTES_MAX = limits.MIB
-"""For the response of a unary call."""
+"""The most text in the response of a unary call."""
 PAGE_TEXT_BYTES_MAX = 3 * limits.MIB // 2
-"""For a page of changes. The largest key and value fit."""
+"""The most text in a page of changes. The largest key and value fit."""
 SLICE_WITH_TEXT_BYTES_MAX = 3 * limits.MIB
-"""For a slice of a watch, bytes included. Only previous values can make a slice reach it."""
+"""The maximum size of a watch slice, text and bytes together.
+
+Only previous values can make a slice reach it.
+"""
 _FIELDS = ("key", "value", "previous")
 
 
 class _Writer:
-    """Fills the text fields of messages until `room` bytes are used."""
+    """Fills the text fields of messages until a budget of bytes is used up."""
 
     def __init__(self, room: int) -> None:
         self._room = room
@@ -45,14 +48,17 @@ class _Writer:
 
 
 def add_text(response: Any, *, keys_only: bool = False) -> None:
-    """Adds text to the response of a unary call, or to a result. keys_only: of a scan without values."""
+    """Adds text to the response of a unary call, or to a result.
+
+    Set `keys_only` for a scan without values.
+    """
     writer = _Writer(TEXT_BYTES_MAX)
     for part in _parts_of(response):
         writer.fill(part, ("key",) if keys_only else _FIELDS)
 
 
 def _parts_of(response: Any) -> Iterable[Any]:
-    """The messages in it that may have text."""
+    """Returns the messages in a response that may have text fields."""
     match response:
         case pb.GetResponse():
             return [response.item] if response.found else []
@@ -69,7 +75,10 @@ def _parts_of(response: Any) -> Iterable[Any]:
 
 
 def add_text_to_changes(changes: Sequence[pb.Change]) -> int:
-    """Returns how many have their text. The page must end there, as an absent text looks empty."""
+    """Adds text to as many changes as fit, and returns their number.
+
+    The page must end there, because absent text looks like empty text.
+    """
     writer, size = _Writer(PAGE_TEXT_BYTES_MAX), 0
     for count, change in enumerate(changes):
         size += len(change.key) + len(change.value)
@@ -80,7 +89,7 @@ def add_text_to_changes(changes: Sequence[pb.Change]) -> int:
 
 
 def events_with_text(events: Sequence[bytes]) -> list[bytes]:
-    """Adds text to the encoded events of a slice. Previous values get the room that is left."""
+    """Adds text to the encoded events of a slice. Previous values get the space that is left."""
     writer = _Writer(SLICE_WITH_TEXT_BYTES_MAX - sum(map(len, events)))
     messages = [pb.Event.FromString(event) for event in events]
     for name in _FIELDS:

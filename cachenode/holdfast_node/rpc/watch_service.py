@@ -57,7 +57,7 @@ UNCOPIED_BYTES = 4 * limits.KIB
 
 
 class WatchService:
-    """Handlers of Watch."""
+    """The handlers of the Watch service."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context = context
@@ -66,7 +66,7 @@ class WatchService:
         self._published = _Published(context.outboxes)
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the methods for the ports to serve."""
         return methods_of(pb, "Watch", {"Watch": self.watch, "WatchPrefix": self.watch_prefix})
 
     async def watch(self, _: None, call: Call) -> None:
@@ -88,7 +88,10 @@ class WatchService:
             await watch.run()
 
     async def _serve_feed(self, node: int, stream: Stream) -> None:
-        """A feed may read everything. Each of its calls checks its own caller."""
+        """Serves a feed's watch stream, on this node or through another one.
+
+        A feed may read everything, because each of its calls checks its own caller.
+        """
         context = self._context
         if node == context.node:
             caller = context.caller(Credentials(is_local=True))
@@ -123,7 +126,7 @@ class _Watch:
     __slots__ = ("counted_in", "has_text", "has_token", "number", "scan", "sent", "shard", "watcher")
 
     def __init__(self, number: int, shard: Shard, scan: Op, start: pb.WatchStart) -> None:
-        """scan: needs the same permissions."""
+        """Creates the watch. `scan` is an operation that needs the same permissions."""
         self.scan = scan
         self.number = number
         self.shard = shard
@@ -134,7 +137,7 @@ class _Watch:
         self.sent: tuple[int, int | None] = (0, None)  # the group and revision of its last point
 
     def with_token(self, part: WatchBatch) -> WatchBatch:
-        """Adds the replica's present state to a batch that tells about keys.
+        """Adds the replica's current token to a batch that says something about keys.
 
         Call it when the batch leaves: the hub delivers events before their entry counts as applied.
         """
@@ -144,7 +147,12 @@ class _Watch:
 
 
 class _Unsent(NamedTuple):
-    """watch: None if it has ended, or never began. events: those of the batch, if it has any."""
+    """A batch that is waiting to be sent.
+
+    Attributes:
+        watch: The batch's watch, or None if that has ended or never began.
+        events: The batch's events, if it has any.
+    """
 
     watch: _Watch | None
     number: int
@@ -158,7 +166,11 @@ class WatchStream:
     def __init__(
         self, context: NodeContext, caller: Caller, stream: Stream, published: _Published, *, counts: bool
     ) -> None:
-        """counts: its watches count against their limit. Those that a node opens for a call do not."""
+        """Sets up the stream.
+
+        `counts` says whether its watches count against the namespace's limit. Watches that a node opens for a
+        call do not.
+        """
         self._counts = counts
         self._context = context
         self._stream = stream
@@ -169,7 +181,7 @@ class WatchStream:
         self._outbox = Outbox(context.outboxes, stream, self._drop_events)
         self._is_sending = False  # batches that have left the queue
         self._packed = False
-        self._told_version = 0  # of the permissions, to a node that relays the stream
+        self._told_version = 0  # the access table version last sent to a relaying node
         self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
         self._wake = asyncio.Event()
         self._sent = asyncio.Event()
@@ -208,7 +220,7 @@ class WatchStream:
     # ---- requests -------------------------------------------------------------------
 
     async def _take(self, data: bytes) -> None:
-        """Handles one request."""
+        """Handles a start, cancel or probe request, and queues a cancellation if it fails."""
         number = 0
         try:
             request = convert.watch_request_of(data)
@@ -232,7 +244,11 @@ class WatchStream:
             self._wake.set()
 
     def _prove(self, probe: int) -> None:
-        """A live watch has been given every applied change, so behind them it is as fresh as its replica."""
+        """Answers a probe on every live watch with the age of its replica.
+
+        A live watch has been given every applied change, so after those changes it is as fresh as its
+        replica.
+        """
         for watch in self._watches.values():
             age_ms, watcher = watch.shard.proven_age_ms(), watch.watcher
             if age_ms is not None and watcher is not None and watcher.live and not watcher.closed:
@@ -293,7 +309,10 @@ class WatchStream:
             counted_in.open()
 
     def _point_of(self, start: pb.WatchStart, shard: Shard) -> tuple[int, int] | None:
-        """The point to resume from. A point of another cluster or incarnation counts as compacted."""
+        """Returns the point to resume from, if any.
+
+        A point from another cluster or incarnation counts as compacted.
+        """
         point = convert.watch_point(start)
         theirs, ours = getattr(start, "from"), self._context  # `from` is a Python keyword
         other = other_origin(theirs.cluster_id, theirs.incarnation, ours.cluster_id, ours.incarnation)
@@ -348,7 +367,7 @@ class WatchStream:
             self._sent.set()
 
     async def _write_next(self) -> bool:
-        """Sends one message. False: there is nothing to send."""
+        """Sends one message. Returns False if there is nothing to send."""
         context = self._context
         if context.gate.is_in_doubt():
             await context.gate.settled()
@@ -417,7 +436,7 @@ class WatchStream:
         return unsent.watch is None or self._watches.get(unsent.number) is unsent.watch
 
     def _leaving(self) -> tuple[list[tuple[_Watch | None, int, WatchBatch]], list[Events]]:
-        """Removes the batches for the next message from the queue. Large events of the first are apart."""
+        """Pops the batches for the next message. Large events of the first batch are returned separately."""
         leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
         uncopied: list[Events] = []
         room = min(MESSAGE_BYTES, self._context.outboxes.piece_bytes)

@@ -25,19 +25,28 @@ from holdfast_node.tracing.spans import Sampler, Span, Tracer
 log = logging.getLogger(__name__)
 
 CLOSE_S: Final = 1.0
-"""At shutdown: how long to wait for the collector."""
+"""How long to wait for the collector at shutdown."""
 BATCH_SPANS: Final = 128
-"""Encoding a batch keeps the interpreter from the node's loop, for about 30 us a span."""
+"""The default number of spans in an export batch.
+
+Encoding a batch keeps the interpreter from the node's event loop, for about 30 us per span.
+"""
 CLOCK_NOISE_NS: Final = 20_000
 ANSWERS: Final = frozenset(("", "CONDITION_FAILED"))
 REDIRECTS: Final = frozenset(("NOT_LEADER", "WRONG_SHARD"))
-"""These and ANSWERS are part of normal work. A redirect is a failure only if a whole call ends with it."""
+"""The errors that redirect a call, which like ANSWERS are part of normal work.
+
+A redirect is a failure only if a whole call ends with it.
+"""
 _FILE_VARIABLE: Final = re.compile("OTEL_EXPORTER_OTLP_(TRACES_)?(CERTIFICATE|CLIENT_CERTIFICATE|CLIENT_KEY)")
 _EXPORTERS: Final = {"grpc": "grpc", "http/protobuf": "http"}
 
 
 def tracer_of(cluster_id: str, node: int, stack: contextlib.AsyncExitStack) -> Tracer | None:
-    """None: tracing is off. A node also starts if it cannot trace: platforms set these variables unasked."""
+    """Creates a tracer from the OTEL_* variables, or returns None if tracing is off.
+
+    A node starts even if it cannot trace, because some platforms set these variables without being asked.
+    """
     try:
         if not is_wanted(os.environ):
             return None
@@ -67,7 +76,7 @@ def _otlp_value(variables: Mapping[str, str], name: str) -> str:
 
 
 def is_wanted(variables: Mapping[str, str]) -> bool:
-    """Whether the variables ask for traces. Raises ValueError."""
+    """Returns whether the variables ask for traces. Raises ValueError for an unsupported exporter."""
     exporters = _value(variables, "OTEL_TRACES_EXPORTER")
     if _value(variables, "OTEL_SDK_DISABLED") == "true" or exporters == "none":
         return False
@@ -77,14 +86,20 @@ def is_wanted(variables: Mapping[str, str]) -> bool:
 
 
 def check_files(variables: Mapping[str, str]) -> None:
-    """Without a file the library would start, and then fail for each batch. Raises ValueError."""
+    """Raises ValueError if a variable names a certificate or key file that cannot be read.
+
+    The library would start without the file, and then fail for each batch.
+    """
     for name, path in variables.items():
         if _FILE_VARIABLE.fullmatch(name) and path and not os.access(path, os.R_OK):
             raise ValueError(f"{name} must name a file that the node can read, is {path!r}")
 
 
 def protocol_of(variables: Mapping[str, str]) -> str:
-    """The default differs between languages, so here the port decides. Raises ValueError."""
+    """Returns the OTLP protocol to use, or raises ValueError.
+
+    The default differs between languages, so here the endpoint's port decides it.
+    """
     endpoint = _otlp_value(variables, "ENDPOINT")
     is_grpc_port = endpoint.rstrip("/").endswith(":4317")
     protocol = _otlp_value(variables, "PROTOCOL") or ("grpc" if is_grpc_port else "http/protobuf")
@@ -97,7 +112,7 @@ def protocol_of(variables: Mapping[str, str]) -> str:
 
 
 def sampler_of(variables: Mapping[str, str]) -> Sampler:
-    """By default a node starts no trace. Raises ValueError."""
+    """Returns the configured sampler, or raises ValueError. By default, a node starts no traces."""
     name = _value(variables, "OTEL_TRACES_SAMPLER") or "parentbased_always_off"
     root = name.removeprefix("parentbased_")
     if root in ("always_on", "always_off"):
@@ -113,7 +128,10 @@ def sampler_of(variables: Mapping[str, str]) -> Sampler:
 
 
 def batch_size_of(variables: Mapping[str, str]) -> int | None:
-    """None: a variable sets it. The library refuses a batch that is larger than its queue."""
+    """Returns the export batch size, or None if a variable sets it.
+
+    The library refuses a batch that is larger than its queue.
+    """
     if _value(variables, "OTEL_BSP_MAX_EXPORT_BATCH_SIZE"):
         return None
     queue_size = _value(variables, "OTEL_BSP_MAX_QUEUE_SIZE")
@@ -122,8 +140,8 @@ def batch_size_of(variables: Mapping[str, str]) -> int | None:
 
 class _Collector:
     def __init__(self, protocol: str, defaults: Mapping[str, str]) -> None:
-        """defaults: attributes of the resource, unless the variables have others."""
-        # Late, because the extra may be missing.
+        """Starts the exporter. `defaults` are resource attributes that the variables may override."""
+        # These imports are late because the extra may not be installed.
         from opentelemetry import trace
         from opentelemetry.sdk.resources import OTELResourceDetector, Resource
         from opentelemetry.sdk.trace import ReadableSpan
@@ -165,7 +183,10 @@ class _Collector:
         self._processor.on_end(readable)
 
     def _follow_wall_clock(self) -> None:
-        """The offset changes only when the clock was set, so that spans fit together exactly."""
+        """Updates the offset of the wall clock from the monotonic clock.
+
+        The offset changes only when the clock has been set, so that spans fit together exactly.
+        """
         before, wall, after = time.monotonic_ns(), time.time_ns(), time.monotonic_ns()
         if after - before < CLOCK_NOISE_NS < abs(wall - before - self._wall_ahead_ns):
             self._wall_ahead_ns = wall - before

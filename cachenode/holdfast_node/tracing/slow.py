@@ -15,9 +15,9 @@ from holdfast_node.cache.op import KIND_NAMES, Op
 
 KEPT_MAX: Final = 256
 A_SECOND_MAX: Final = 4
-"""Of one namespace. The slowest stay."""
+"""The most operations that are kept per namespace and second. The slowest ones stay."""
 NAME_MAX: Final = 80
-"""A longer name is not that of a namespace, though a caller may send it."""
+"""The longest namespace name that is recorded. A caller may send a longer one, but no namespace has it."""
 
 QUEUE, RETRY, FORWARD, DISK, QUORUM = "queue", "retry", "forward", "disk", "quorum"
 BARRIER, APPLY, ANSWER = "barrier", "apply", "answer"
@@ -38,7 +38,7 @@ ADVICE: Final = {
 }
 
 Parts = list[tuple[str, float]]
-"""Names, each with the time at which the part ends. The next one begins then."""
+"""The names of the parts of an operation, each with the time at which it ends and the next begins."""
 
 
 class Timed(NamedTuple):
@@ -60,7 +60,7 @@ class Timed(NamedTuple):
         return self.parts[-1][1] - self.began
 
     def seconds_by_part(self) -> dict[str, float]:
-        """Parts with the same name are added up."""
+        """Returns the duration of each part, adding up parts with the same name."""
         found, start = dict[str, float](), self.began
         for name, end in self.parts:
             found[name], start = found.get(name, 0.0) + end - start, end
@@ -68,21 +68,21 @@ class Timed(NamedTuple):
 
 
 def within(parts: Parts, began: float, ended: float) -> Parts:
-    """The parts, cut off at both ends."""
+    """Clamps the parts to the interval from `began` to `ended`."""
     return [(name, min(max(end, began), ended)) for name, end in parts]
 
 
 def kind_of(ops: Sequence[Op]) -> str:
-    """The name of what the operations do."""
+    """Returns the name of the operations' kind, or "read" or "write" if their kinds differ."""
     names = {KIND_NAMES[op.kind] or "unknown" for op in ops}  # it was refused without being decoded
     return names.pop() if len(names) == 1 else "read" if ops[0].level else "write"
 
 
 class SlowOperations:
-    """See the module docstring. threshold_s: operations are slow from this duration on."""
+    """A bounded log of the latest operations that took at least `threshold_s`."""
 
     def __init__(self, threshold_ms: int = 0) -> None:
-        """threshold_ms 0: none is slow."""
+        """Creates an empty log. A threshold of 0 means that no operation counts as slow."""
         self.threshold_ms = threshold_ms
         self.threshold_s = threshold_ms / 1000 or math.inf
         self._earlier: deque[Timed] = deque(maxlen=KEPT_MAX)
@@ -90,7 +90,7 @@ class SlowOperations:
         self._of_second: dict[str, list[Timed]] = {}  # by namespace, the slowest first
 
     def admits(self, namespace: str, began: float, now: float) -> bool:
-        """Whether `add` would keep an operation that ends now."""
+        """Returns whether `add` would keep an operation that ends now."""
         if now - began < self.threshold_s or len(namespace) > NAME_MAX:
             return False
         if int(now) > self._second:
@@ -102,19 +102,19 @@ class SlowOperations:
         return len(kept) < A_SECOND_MAX or now - began > kept[-1].seconds
 
     def add(self, timed: Timed) -> None:
-        """Call `admits` first."""
+        """Records a slow operation that `admits` has accepted."""
         kept = self._of_second.setdefault(timed.namespace, [])
         kept.append(timed)
         kept.sort(key=attrgetter("seconds"), reverse=True)
         del kept[A_SECOND_MAX:]
 
     def add_wait(self, namespace: str, kind: str, error: str, began: float, now: float) -> None:
-        """For an operation that was refused while it waited in a queue."""
+        """Records an operation that was refused while it waited in a queue, if it was slow."""
         if self.admits(namespace, began, now):
             self.add(Timed(namespace, 0, kind, 1, 0, error, began, [(QUEUE, now)]))
 
     def latest(self) -> list[Timed]:
-        """The latest first."""
+        """Returns the recorded operations, newest first."""
         return sorted([*self._earlier, *self._recent()], key=attrgetter("began"), reverse=True)[:KEPT_MAX]
 
     def _recent(self) -> list[Timed]:

@@ -18,9 +18,9 @@ from holdfast_node.tracing.slow import ANSWER, APPLY, BARRIER, FORWARD, QUEUE, T
 TRACES_A_SECOND: Final = 200
 TRACES_BURST: Final = 400
 STATE_BYTES_MAX: Final = 512
-"""What W3C asks to pass on of a tracestate. Whole entries are dropped from its end."""
+"""How much of a tracestate is passed on, as W3C asks. Whole entries are dropped from its end."""
 BRIEF_S: Final = {QUEUE: 500e-6, APPLY: 500e-6, BARRIER: 100e-6, ANSWER: math.inf}
-"""A shorter part gets no span, because each span costs as much CPU as several operations."""
+"""The duration below which a part gets no span. Each span costs as much CPU as several operations."""
 SAMPLED_DIGITS: Final = frozenset(bytes((digit,)) for digit in b"13579bdf")
 """The values of `traceparent[54:55]` that have the flag `sampled`."""
 # W3C Trace Context. Only a later version may have further fields.
@@ -32,14 +32,14 @@ _HEADER: Final = re.compile(
 
 @dataclass(slots=True)
 class Span:
-    """Times are monotonic.
+    """One span of a trace, with monotonic times.
 
     Attributes:
-        parent_id: 0: it starts the trace.
-        is_entry: it is the first span of a call on this node.
-        has_attempt: it is the span of a call, and has a child.
-        forward_id: of its part `forward`, which is the parent of another node's span.
-        state: the caller's tracestate.
+        parent_id: The id of the parent span, or 0 if this span starts the trace.
+        is_entry: Whether this is the first span of a call on this node.
+        has_attempt: Whether this is the span of a call, and has a child.
+        forward_id: The span id of the part `forward`, which is the parent of another node's span.
+        state: The caller's tracestate.
     """
 
     trace_id: int
@@ -54,21 +54,21 @@ class Span:
     state: bytes = b""
 
     def forward(self) -> bytes:
-        """The traceparent for the node to which its operation is forwarded."""
+        """Returns the traceparent for the node to which the span's operation is forwarded."""
         self.forward_id = self.forward_id or _new_id()
         return b"00-%032x-%016x-01" % (self.trace_id, self.forward_id)
 
 
 Export = Callable[[Span, str, Mapping[str, str | int]], None]
-"""Takes a span that has ended, its name and its attributes. It does not block."""
+"""A non-blocking function that exports a finished span with its name and attributes."""
 
 
 class Sampler(NamedTuple):
-    """As the samplers of OpenTelemetry.
+    """Sampling settings that correspond to OpenTelemetry's samplers.
 
     Attributes:
-        ratio: the share of the calls that are traced where the node decides.
-        is_parent_based: the node decides only for calls without a traceparent.
+        ratio: The share of calls that are traced when the node decides.
+        is_parent_based: Whether the node decides only for calls without a traceparent.
     """
 
     ratio: float = 0.0
@@ -76,7 +76,11 @@ class Sampler(NamedTuple):
 
 
 class Tracer:
-    """See the module docstring. has_ratio: False: only calls with a sampled traceparent can get a span."""
+    """Samples calls at a limited rate, and creates and exports their spans.
+
+    Attributes:
+        has_ratio: Whether calls without a sampled traceparent can get a span.
+    """
 
     def __init__(self, export: Export, now: Callable[[], float], sampler: Sampler) -> None:
         self.export = export
@@ -87,7 +91,10 @@ class Tracer:
         self._paid_until = 0.0
 
     def start(self, traceparent: bytes, began: float, state: bytes = b"") -> Span | None:
-        """The first span of a call. None: it is not traced. A malformed header counts as none."""
+        """Starts the first span of a call, or returns None if the call is not traced.
+
+        A malformed header counts as absent.
+        """
         if not traceparent or not (ids := _HEADER.match(traceparent)):
             if (lower := random.getrandbits(64)) >= self._bound:
                 return None
@@ -103,7 +110,10 @@ class Tracer:
         return Span(trace_id, parent_id, _new_id(), began, True, state=state) if self._pay() else None
 
     def start_attempt(self, call: Span, began: float) -> Span | None:
-        """The span of one attempt at an operation of the call. Each but the first counts as a trace."""
+        """Starts the span of one attempt at an operation of the call.
+
+        Every attempt but the first counts against the limit on traces, and gets None if that is reached.
+        """
         if call.has_attempt and not self._pay():
             return None
         call.has_attempt = True

@@ -1,4 +1,4 @@
-"""The entry of JSON over HTTP: finds what serves a request, and turns its failure into a response."""
+"""The entry point of JSON over HTTP: routes a request, and turns its failure into a response."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _openapi() -> bytes:
 
 
 class Api:
-    """Answers for site.py. Each request has a task, which is cancelled when its exchange ends."""
+    """Serves API requests for site.py. Each request has a task, which is cancelled when its exchange ends."""
 
     def __init__(self, methods: Methods) -> None:
         self._methods = methods

@@ -36,7 +36,7 @@ class Bodies:
     """Reads the messages of one exchange. Its methods raise HoldfastError or StatusError."""
 
     def __init__(self, methods: Methods, exchange: Exchange, deadline: float | None) -> None:
-        """deadline: of the wait for the thread, in monotonic seconds."""
+        """Creates the reader. `deadline` limits the wait for the worker thread, in monotonic seconds."""
         self._methods = methods
         self._exchange = exchange
         self._deadline = deadline
@@ -48,7 +48,7 @@ class Bodies:
             raise self._methods.status_of(invalid("", message), Code.RESOURCE_EXHAUSTED)
 
     async def decompressed(self, data: bytes, encoding: str) -> bytes:
-        """encoding: as in the header Content-Encoding."""
+        """Decompresses data according to `encoding`, a value of the Content-Encoding header."""
         if encoding.lower() in ("", "identity") or not data:
             return data
         if encoding.lower() != "gzip":
@@ -61,7 +61,7 @@ class Bodies:
         self._exchange.hold(size_bytes)
         is_small = max(size_bytes, len(data)) <= SMALL_BYTES
         plain = await self._run(partial(_inflated, data, size_bytes), is_small=is_small)
-        if len(plain) > size_bytes:  # of several members, that was the size of the last
+        if len(plain) > size_bytes:  # with several members, ISIZE covers only the last one
             if data.find(_MEMBER, 1) < 0:
                 raise invalid("", _CUT_OFF)
             self._exchange.hold(limits.MESSAGE_BYTES_MAX)
@@ -70,7 +70,7 @@ class Bodies:
         return plain
 
     async def from_json(self, kind: Any, data: bytes) -> bytes:
-        """A message of this class, in the binary form that handlers take."""
+        """Converts JSON to a message of this class, in the binary form that handlers take."""
         self._exchange.hold(len(data))
         is_small = len(data) <= SMALL_BYTES and data.count(b",") <= SMALL_VALUES
         return await self._run(lambda: json_mapping.parsed(kind, data).SerializeToString(), is_small=is_small)
@@ -87,7 +87,7 @@ class Bodies:
 
 
 def _inflated(data: bytes, size_bytes: int) -> bytes:
-    """All members of gzip data. It stops after one byte more than this size."""
+    """Decompresses all members of gzip data, stopping one byte beyond `size_bytes`."""
     plain = bytearray()
     for _ in range(MEMBERS_MAX):
         inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)

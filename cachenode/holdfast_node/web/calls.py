@@ -40,12 +40,12 @@ _STATUSES: Final = {
 
 
 class HttpCall(Call):
-    """It ends with its exchange."""
+    """A call that arrived over HTTP and ends with its exchange."""
 
     __slots__ = ("_exchange", "_outcome")
 
     def __init__(self, exchange: Exchange) -> None:
-        """Raises INVALID."""
+        """Reads the timeout and trace headers, and raises INVALID for a malformed timeout."""
         headers = exchange.request.headers
         header = headers.get("connect-timeout-ms")
         timeout_s = None if header is None else integer(header, range(1, 10**10), "Connect-Timeout-Ms") / 1000
@@ -66,7 +66,10 @@ class HttpCall(Call):
             self._outcome.set_result(outcome)
 
     async def run(self, methods: Methods, method: Method, data: bytes) -> bytes:
-        """The response; empty for a stream. Raises StatusError."""
+        """Runs the method and returns its response, which is empty for a stream.
+
+        Raises StatusError on failure.
+        """
         methods.start(method, data, self)
         left_s = None
         if self.timeout_s is not None and not method.is_quick:  # a quick method keeps its deadline itself
@@ -85,18 +88,18 @@ class HttpCall(Call):
 
 
 def uncounted_status(problem: HoldfastError, code: Code) -> StatusError:
-    """As `Methods.status_of`, for an error that the metrics must not count."""
+    """Converts an error to a status like `Methods.status_of`, without counting it in the metrics."""
     return StatusError(code, str(problem), ((_ERROR_KEY, error_message(problem).SerializeToString()),))
 
 
 def detail_of(status: StatusError) -> types.Error:
-    """The error behind a status; empty if there is none."""
+    """Returns the error behind a status, or an empty message if there is none."""
     data = dict(status.trailers).get(_ERROR_KEY)
     return types.Error.FromString(data if isinstance(data, bytes) else b"")
 
 
 def error_json(status: StatusError) -> dict[str, Any]:
-    """Connect's Error. `debug` has the detail in readable form."""
+    """Converts a status to Connect's JSON error, whose `debug` field has the detail in readable form."""
     found: dict[str, Any] = {"code": status.code.name.lower(), "message": status.message}
     if (detail := detail_of(status)).reason:
         value = base64.b64encode(detail.SerializeToString()).rstrip(b"=").decode()
@@ -105,7 +108,10 @@ def error_json(status: StatusError) -> dict[str, Any]:
 
 
 def error_response(status: StatusError, http_status: int = 0, *more: tuple[str, str]) -> Response:
-    """http_status: if it differs from that of the code. more: further headers."""
+    """Builds the JSON response for an error.
+
+    `http_status` overrides the HTTP status that follows from the code, and `more` adds headers.
+    """
     headers = [("content-type", "application/json"), *more]
     if (wait_ms := detail_of(status).retry_after_ms) or status.reason == Reason.BUSY:
         headers.append(("retry-after", str(max(1, math.ceil(wait_ms / 1000)))))

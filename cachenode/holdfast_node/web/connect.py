@@ -65,7 +65,11 @@ async def serve(methods: Methods, method: Method, exchange: Exchange) -> None:
 
 
 def failure(request: Request, status: StatusError, http_status: int = 0) -> Response:
-    """As `error_response`. But a stream of Connect always has the status 200, and its error in the body."""
+    """Builds the error response for a request.
+
+    A Connect stream always has status 200, with its error in the body. Any other request gets
+    `error_response`.
+    """
     if request.method != "POST" or (kind := _content_type(request)) not in _IN_ENVELOPES:
         return error_response(status, http_status)
     end = json.dumps({"error": error_json(status)}).encode()
@@ -94,7 +98,10 @@ def _content_types(method: Method) -> tuple[str, ...]:
 
 @cache
 def _classes(path: str) -> tuple[Any, Any]:
-    """Of the request and the response. The pool has only the old name of reflection, with equal messages."""
+    """Returns the request and response classes of a method.
+
+    The pool knows reflection only under its old name, which has the same messages.
+    """
     _, service, name = path.replace("reflection.v1.", "reflection.v1alpha.").split("/")
     described = descriptor_pool.Default().FindServiceByName(service).methods_by_name[name]
     return GetMessageClass(described.input_type), GetMessageClass(described.output_type)
@@ -142,7 +149,7 @@ class _Conversation(Divisible):
         return await self._request(body[_ENVELOPE.size :], encoding)
 
     async def read(self) -> Any:
-        """The next request of a stream, or EOF."""
+        """Returns the next request of a stream, or EOF."""
         if not (prefix := await self._exchange.read(_ENVELOPE.size)):
             return EOF
         self._call.paused_s = self._exchange.paused_s
@@ -152,7 +159,7 @@ class _Conversation(Divisible):
         return await self._request(data, encoding)
 
     def _envelope(self, prefix: bytes) -> tuple[int, str]:
-        """The size and the compression of the message that follows."""
+        """Parses an envelope, and returns the size and compression of the message that follows."""
         if len(prefix) < _ENVELOPE.size or prefix[0] > _COMPRESSED:
             advice = "" if self._method.takes_stream else f"; for plain JSON use the content type {_LINES}"
             raise invalid("", f"a message must begin with Connect's envelope of 5 bytes{advice}")
@@ -187,7 +194,10 @@ class _Conversation(Divisible):
         return json_mapping.Printer(_classes(self._method.path)[1], data)
 
     async def _json_of(self, events: Events) -> bytes:
-        """All calls that need it work on one printer, so any of them may be cancelled."""
+        """Returns the JSON of shared events, converting them only once.
+
+        All calls that need it advance the same printer, so any of them may be cancelled.
+        """
 
         def step() -> None:
             if not events.json:

@@ -21,7 +21,7 @@ OFF: Final = (
 )
 
 Headers = Sequence[tuple[str, str]]
-"""Of a response: lower-case names, and values of printable ASCII.
+"""The headers of a response, with lower-case names and printable ASCII values.
 
 The port adds length, date, framing, and the defaults of holdfast/_shared/http/headers.py.
 """
@@ -31,9 +31,10 @@ class Request(NamedTuple):
     """The head of a request. Its bytes are decoded as Latin-1, so `.encode("latin-1")` restores them.
 
     Attributes:
-        method: such as GET. HEAD is answered as GET; the port drops the body.
-        path, query: as they were sent, with their percent signs; the query without "?".
-        headers: by lower-case names; repeated ones are joined by ", ". `host` is also HTTP/2's authority.
+        method: The HTTP method. HEAD is answered like GET, and the port drops the body.
+        path, query: The path and the query (without "?") as they were sent, still percent-encoded.
+        headers: The headers by lower-case name, with repeated ones joined by ", ". In HTTP/2, `host` holds
+            the authority.
     """
 
     method: str
@@ -51,19 +52,23 @@ class Response(NamedTuple):
 
 
 class Exchange(Protocol):
-    """Answer it with `respond`, or with `begin`, `write` and `finish`, now or later. It needs no task.
+    """An HTTP request, and the methods that answer it.
 
-    After the response has ended or the client has gone, these do nothing, and the request is forgotten.
+    Answer it with `respond`, or with `begin`, `write` and `finish`, now or later; no task is needed. Once the
+    response has ended or the client has gone, these methods do nothing, and the request is forgotten.
 
     Attributes:
-        body: all of it, without chunks but still with its Content-Encoding; empty if it is a stream.
-        caller: from the header Authorization and the connection.
-        began: from when its time counts, in monotonic seconds: the arrival of its head if it names a
-            timeout, else that of its body, so that a slow upload does not use up the default.
-        paused_s: how long the request, or the latest part of a stream, has waited through pauses of the node.
-        gives_stream: its response is a stream, unless it is refused.
-        interrupt: set it for a stream. The port calls it instead of cutting the stream off, when the node
-            shuts down or refuses the rest of the request. It must end the response before it returns.
+        body: The whole body, without chunk framing but still in its Content-Encoding. It is empty for a
+            stream.
+        caller: The caller, as identified by the Authorization header and the connection.
+        began: When the timeout starts, in monotonic seconds. This is the arrival of the head if the request
+            names a timeout, and otherwise the arrival of the body, so that a slow upload does not use up the
+            default.
+        paused_s: How long the request, or the latest part of a stream, has waited through pauses of the node.
+        gives_stream: Whether the response is a stream, unless the request is refused.
+        interrupt: A callback that the handler of a stream sets. The port calls it instead of cutting the
+            stream off, when the node shuts down or refuses the rest of the request. It must end the response
+            before it returns.
     """
 
     request: Request
@@ -77,16 +82,19 @@ class Exchange(Protocol):
 
     @property
     def is_behind(self) -> bool:
-        """See `Call.is_behind`."""
+        """Whether the connection may still have unread input from a pause, as in `Call.is_behind`."""
 
     async def read(self, size_bytes: int) -> bytes:
-        """Exactly this much of a request that is a stream; less only at its end. Check the size first."""
+        """Reads exactly `size_bytes` of a streamed request, or less at its end.
+
+        The caller must check the size first.
+        """
 
     def hold(self, size_bytes: int) -> None:
         """Counts at least this much memory for the request, such as its decompressed size. Raises BUSY."""
 
     async def paced(self, work: Callable[[], _T]) -> _T:
-        """Does long work on the request in a pass of the event loop that has time. Raises what it raises."""
+        """Runs long work in a pass of the event loop that has time, and returns or raises its outcome."""
 
     def respond(self, response: Response) -> None:
         """Sends a whole response."""
@@ -98,13 +106,13 @@ class Exchange(Protocol):
         """Sends the head of a response that is a stream."""
 
     async def write(self, data: bytes, /) -> None:
-        """Sends a part of it. Waits while the client has no room."""
+        """Sends a chunk of a streamed response, and waits while the client cannot accept more."""
 
     def finish(self, last: bytes = b"") -> None:
-        """Ends it with these bytes."""
+        """Ends the response with these bytes."""
 
     def abort(self) -> None:
-        """Ends it so that the client sees a broken response, and drops what has not been sent."""
+        """Drops the unsent output, and ends the response so that the client sees it as broken."""
 
     def on_end(self, act: Callable[[], object]) -> None:
         """Calls `act` when the response has left or the client has gone, which may be now."""

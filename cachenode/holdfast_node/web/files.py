@@ -32,18 +32,18 @@ _TYPES: Final = {
 
 
 def is_console(request: Request) -> bool:
-    """Whether it asks for the page or a file, and not for the API."""
+    """Returns whether the request is for the console's page or one of its files."""
     is_read = request.method in ("GET", "HEAD")
     return is_read and (request.path in ENTRANCES or request.path.startswith("/console/"))
 
 
 def is_public(request: Request) -> bool:
-    """Whether it asks for something that holds no data."""
+    """Returns whether the request is for a static resource that holds no data."""
     return is_console(request) or request.path == "/openapi.json"
 
 
 class Files:
-    """See the module docstring."""
+    """Serves the console's files from an in-memory cache."""
 
     def __init__(self) -> None:
         self._loaded: dict[tuple[Path, bool], tuple[bytes, str]] = {}
@@ -54,7 +54,7 @@ class Files:
         return {f"/console/{file.relative_to(FOLDER).as_posix()}": file for file in listed}
 
     def response(self, request: Request) -> Response | None:
-        """None: there is no such file."""
+        """Returns the response for a console path, or None if there is no such file."""
         if location := ENTRANCES.get(request.path):
             return Response(302, [("location", location)])
         file = self._by_path.get("/console/index.html" if request.path == "/" else request.path)

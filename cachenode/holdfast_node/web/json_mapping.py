@@ -1,7 +1,8 @@
 """Converts messages to and from the JSON mapping of proto3.
 
-Protobuf's own parser guesses: it drops what is no base64, rounds large numbers, and takes a field under both
-of its names. So requests are read here. Its printer is used, for one part of a large response at a time.
+Protobuf's own parser guesses: it drops invalid base64, rounds large numbers, and accepts a field under both
+of its names at once. Requests are therefore parsed here. Responses use protobuf's printer, on one part of a
+large response at a time.
 """
 
 from __future__ import annotations
@@ -64,13 +65,13 @@ class _Object(NamedTuple):
 
 
 class _Number(NamedTuple):
-    """As it was written. Converting a very long one would take seconds."""
+    """A JSON number, kept as text because converting a very long one would take seconds."""
 
     text: str
 
 
 def parsed(kind: Any, data: bytes) -> Any:
-    """A request of this message class. Raises INVALID."""
+    """Parses JSON into a request of this message class, or raises INVALID."""
     if len(data) > limits.REQUEST_FIELDS_MAX and _has_too_many_values(data):
         raise invalid("", f"a request may have {limits.REQUEST_FIELDS_MAX} values: divide it into several")
     try:
@@ -84,9 +85,12 @@ def parsed(kind: Any, data: bytes) -> Any:
 
 
 def _has_too_many_values(data: bytes) -> bool:
-    """Counts commas and brackets outside of strings. Parsing 16 MiB of small values would take 600 MB."""
+    """Returns whether the JSON has too many values, by counting commas and brackets outside strings.
+
+    Parsing 16 MiB of small values would take 600 MB.
+    """
     count, is_in_string, escape = 0, False, b""
-    for at in range(0, len(data), _PIECE_BYTES):  # the event loop can run between two pieces
+    for at in range(0, len(data), _PIECE_BYTES):  # the event loop can run between two chunks
         piece = (escape + data[at : at + _PIECE_BYTES]).replace(b"\\\\", b"").replace(b'\\"', b"")
         escape = b"\\" if piece.endswith(b"\\") else b""
         parts = piece.split(b'"')
@@ -103,7 +107,7 @@ def _fields_by_name(descriptor: Any) -> dict[str, Any]:
 
 
 def _wrong(path: str, wanted: str, value: Any, advice: str = "") -> HoldfastError:
-    """Refuses a value of the request, and shows its beginning."""
+    """Returns the error for a wrong value in the request, which shows the value's beginning."""
     if isinstance(value, _Number):
         shown = value.text[:60]
     elif isinstance(value, _Object | list):
@@ -150,7 +154,7 @@ def _is_map(field: Any) -> bool:
 
 
 def _is_repeated(field: Any) -> bool:
-    """Protobuf 5 has only `label`, and 7 only `is_repeated`."""
+    """Returns whether the field is repeated. Protobuf 5 has only `label`, and 7 only `is_repeated`."""
     return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == Field.LABEL_REPEATED)
 
 
@@ -204,7 +208,7 @@ def _real(value: Any, path: str) -> float:
 
 
 def integer(value: Any, bounds: range, path: str) -> int:
-    """The exact value of a number or its text. Raises INVALID."""
+    """Converts a JSON number or its text to an exact integer within `bounds`, or raises INVALID."""
     number = _number(value, path)
     if not bounds.start <= number < bounds.stop or number != int(number):
         raise invalid(path, f"must be an integer of {bounds.start}..{bounds.stop - 1}, is {number}")
@@ -232,7 +236,10 @@ def _text(value: Any, path: str) -> str:
 
 
 def from_base64(text: str) -> bytes | None:
-    """None: no encoder writes this text, in either alphabet, with or without padding."""
+    """Decodes base64 in either alphabet, with or without padding.
+
+    Returns None for text that no encoder would write.
+    """
     standard = text.replace("-", "+").replace("_", "/")
     if standard != text and ("+" in text or "/" in text):
         return None
@@ -298,7 +305,7 @@ def _parts(message: Any) -> Iterator[str]:
 
 
 def _alone(kind: Any, field: Any, value: Any) -> str:
-    """The JSON of one field's value. Protobuf prints only whole messages."""
+    """Returns the JSON of one field's value. Protobuf itself prints only whole messages."""
     return _dump(MessageToDict(kind(**{field.name: value}))[field.json_name])
 
 

@@ -42,17 +42,18 @@ _NO_SUCH_REVISION: Final = 2**63 - 1
 
 
 def etag_of(revision: int, value: bytes) -> str:
-    """A strong ETag, with its quotes."""
+    """Returns the strong ETag of a value, including its quotes."""
     return f'"{revision}-{zlib.crc32(value):08x}"'
 
 
 class Conditions:
-    """Those of one request.
+    """The If-Match and If-None-Match conditions of one request.
 
     Attributes:
-        wanted, unwanted: the ETags of If-Match and If-None-Match, or ANY. None: there is no such header.
-        has_etags: one of them may be of this key.
-        needs_one_attempt: one operation can express them. Otherwise a write tries the revision that it finds.
+        wanted, unwanted: The ETags of If-Match and If-None-Match, or ANY, or None if the header is absent.
+        has_etags: Whether any of the ETags could belong to this key.
+        needs_one_attempt: Whether one operation can express the conditions. If not, a write retries with the
+            revision that it finds.
     """
 
     def __init__(self, headers: Mapping[str, str]) -> None:
@@ -67,9 +68,10 @@ class Conditions:
             self.needs_one_attempt = len(self.wanted) <= 1 and self.unwanted is None
 
     def learn(self, revision: int, etag: str) -> None:
-        """The key has this ETag. Others with this or a later revision are from another life of its namespace.
+        """Records the key's current ETag, and drops other ETags with the same or a later revision.
 
-        Earlier ones stay: they cannot match any more, and a retried write must be the same operation.
+        Those come from an earlier namespace of the same name. ETags with earlier revisions stay: they can no
+        longer match, and a retried write must be the same operation.
         """
         self._accepted, self._rejected = (
             {tag: named for tag, named in tags.items() if named < revision or tag == etag}
@@ -77,20 +79,20 @@ class Conditions:
         )
 
     def is_wanted(self, revision: int) -> bool:
-        """Whether If-Match holds."""
+        """Returns whether If-Match holds for this revision."""
         if self.wanted == ANY:
             return revision != 0
         return self.wanted is None or revision in self._accepted.values()
 
     def is_unwanted(self, revision: int) -> bool:
-        """Whether If-None-Match fails."""
+        """Returns whether If-None-Match fails for this revision."""
         return revision != 0 if self.unwanted == ANY else revision in self._rejected.values()
 
     def hold(self, revision: int) -> bool:
         return self.is_wanted(revision) and not self.is_unwanted(revision)
 
     def first_attempt(self) -> int | None:
-        """The revision that a write requires first. None: any.
+        """Returns the revision that a write's first attempt requires, or None for any revision.
 
         A write that cannot succeed is sent too, because a lack of permissions is reported before a condition.
         """
@@ -99,7 +101,7 @@ class Conditions:
         return next(filter(self.hold, (*self._accepted.values(), 0)), _NO_SUCH_REVISION)
 
     def why_not(self, revision: int) -> str:
-        """For the caller, if the conditions do not hold for this revision."""
+        """Returns a message that explains why the conditions do not hold for this revision."""
         if not revision:
             return "If-Match does not hold: the key does not exist"
         if self.is_wanted(revision):
@@ -128,7 +130,7 @@ def _revisions(tags: list[str]) -> dict[str, int]:
 
 
 async def serve(methods: Methods, exchange: Exchange, path: re.Match[str]) -> Response:
-    """Raises HoldfastError or StatusError."""
+    """Serves a request for one key, or raises HoldfastError or StatusError."""
     request = exchange.request
     if request.method not in _PARAMETERS:
         allowed = ", ".join(_PARAMETERS)
@@ -215,7 +217,7 @@ class _Key:
                 return self._failed(revision)
 
     def _may_read(self) -> bool:
-        """Without that permission, only the revision in an ETag is compared."""
+        """Returns whether the caller may read the key. If not, only the revision in an ETag is compared."""
         return self._key.key.startswith(self._exchange.caller.rights_to(self._key.namespace).read)
 
     async def _put(self) -> pb.Put:
@@ -232,7 +234,10 @@ class _Key:
     async def _write_if(
         self, revision: int | None, put: pb.Put | None, request_id: pb.RequestId | None
     ) -> Response:
-        """revision: that the key must have; None: any. put: None for a delete."""
+        """Writes the key if it has `revision`, or at any revision if that is None.
+
+        The key is deleted if `put` is None.
+        """
         must_exist = revision is None and self._conditions.wanted == ANY
         if put is None:
             response = await self._call(
@@ -263,7 +268,7 @@ def _head(header: pb.Header) -> list[tuple[str, str]]:
 
 
 def _token(request: Request) -> types.Token:
-    """The tokens of the header as one."""
+    """Merges the tokens of the Holdfast-Session-Token header into one."""
     problem = "must be that header of earlier responses of one cluster, with commas between them"
     merged = types.Token()
     for text in request.headers.get("holdfast-session-token", "").replace(",", " ").split():

@@ -26,10 +26,13 @@ _FRAMES: Final = ("iframe", "frame", "fencedframe", "embed", "object")
 
 
 class Site:
-    """What answers the requests of the main port that are not gRPC."""
+    """Serves the requests on the main port that are not gRPC."""
 
     def __init__(self, mode: str, gate: Gate, is_own: Callable[[str], bool], api: Api) -> None:
-        """mode: the setting web.mode. is_own: whether a host name is one of this node."""
+        """Creates the site.
+
+        `mode` is the setting web.mode, and `is_own` returns whether a host name belongs to this node.
+        """
         self._mode = mode
         self._gate = gate
         self._is_own = is_own
@@ -41,7 +44,7 @@ class Site:
         return self._mode == "on" or (self._mode == "auto" and self._gate.enabled)
 
     def objection(self, request: Request, caller: Caller) -> Refusal | None:
-        """Why the request is not served. Only its head has arrived."""
+        """Checks the head of a request, and returns a refusal if it must not be served."""
         if not self.is_on:  # access control was turned off while the connection was open
             return forbidden(OFF)
         if found := _objection(request, self._is_own):
@@ -54,7 +57,7 @@ class Site:
         return None
 
     def streams(self, request: Request) -> tuple[bool, bool]:
-        """Whether the request is a stream, and whether the response is. Only the head has arrived.
+        """Returns whether the request is a stream and whether its response is, from the head alone.
 
         A request that is a stream is served immediately, and read with `Exchange.read`. Any other one is
         served when its body is complete. A response that is a stream counts against the limit on streaming
@@ -77,7 +80,10 @@ class Site:
             exchange.refuse(404, error(Reason.INVALID, "no such file: the console is at /"))
 
     def _end_with_rights(self, stream: Exchange) -> None:
-        """Without access control, a stream could do everything, and no revocation would end it."""
+        """Arranges for a stream to end if access control is turned off.
+
+        Without access control, the stream could do everything, and no revocation would end it.
+        """
 
         def review() -> None:
             if not self.is_on:
@@ -87,14 +93,15 @@ class Site:
         stream.on_end(lambda: self._gate.listeners.discard(review))
 
     def refusal(self, request: Request, status: int, problem: HoldfastError) -> Response:
-        """The response with this status to a request that a limit or a guard has refused."""
+        """Builds the response to a request that a limit or a guard has refused."""
         return self._api.refusal(request, status, problem)
 
 
 def _check_token(caller: Caller, act: str) -> None:
-    """Raises UNAUTHENTICATED unless the caller has a valid API token. act: for the audit log.
+    """Raises UNAUTHENTICATED unless the caller has a valid API token.
 
-    A browser or a proxy shows its certificate by itself, whoever has made it send the request.
+    A certificate is not enough, because a browser or proxy presents it automatically, no matter who made it
+    send the request. `act` names the action in the audit log.
     """
     if not caller.claim.token_id:
         message = 'send `Authorization: Bearer TOKEN`; a certificate counts only with web.mode "on"'
@@ -110,12 +117,15 @@ class Refusal(NamedTuple):
 
 
 def forbidden(message: str) -> Refusal:
-    """With the status 403."""
+    """Returns a refusal with status 403."""
     return Refusal(403, error(Reason.PERMISSION_DENIED, message))
 
 
 def _objection(request: Request, is_own: Callable[[str], bool]) -> Refusal | None:
-    """Why a request is refused. is_own: whether a host name is one of this node."""
+    """Returns a refusal if the request names an unknown host or may come from another site's page.
+
+    `is_own` returns whether a host name belongs to this node.
+    """
     headers = request.headers
     host = headers.get("host", "").lower()
     if host and not _is_allowed(host, is_own):  # a browser always sends one
@@ -146,7 +156,10 @@ def _is_from_other_site(request: Request, host: str, is_own: Callable[[str], boo
 
 
 def _is_from_unknown_page(request: Request, host: str) -> bool:
-    """PowerShell calls itself Mozilla too, but names no language. A page can remove neither header."""
+    """Returns whether a browser sent the request without showing which page it came from.
+
+    PowerShell calls itself Mozilla too, but sends no Accept-Language. A page can remove neither header.
+    """
     headers = request.headers
     is_browser = headers.get("user-agent", "").startswith("Mozilla/") and "accept-language" in headers
     is_marked = "origin" in headers or "sec-fetch-site" in headers
@@ -160,7 +173,10 @@ def _is_link_to_console(request: Request) -> bool:
 
 
 def _is_allowed(authority: str, is_own: Callable[[str], bool]) -> bool:
-    """Another site can make its name lead to this node, but not an IP address or localhost."""
+    """Returns whether the authority is an IP address, localhost or one of this node's names.
+
+    Another site can make its own name resolve to this node, but cannot take over an IP address or localhost.
+    """
     found = _AUTHORITY.fullmatch(authority)
     if found is None:
         return False

@@ -1,12 +1,11 @@
-"""The limits on the bytes and keys of a namespace: each shard has a slice of them.
+"""Enforces a namespace's limits on bytes and keys by giving each shard a slice of them.
 
-A slice is a part of the shard's replicated policy, and applying an entry enforces it like a budget. So it
-outlasts leaders, restarts and the placement group. A split divides it and a merge adds it up
-(cache/handover.py). The only shard of a namespace has the whole limit and never asks.
+A slice is part of the shard's replicated policy, and applying an entry enforces it like a budget. It
+therefore outlasts leaders, restarts and the placement group. A split divides a slice, and a merge adds slices
+up (cache/handover.py). The only shard of a namespace has the whole limit and never asks for more.
 
-1. A write does not fit the slice. The shard's leader lets it wait, and reports what it wants (holder.py).
-2. The placement leader computes new slices (division.py). It orders other shards to give up room, and hands
-   that on only after they have reported it (ledger.py).
-3. If the namespace has no room, the order says so. The shard then evicts or refuses without waiting, and its
-   regular reports keep asking.
+When a write does not fit the slice, the shard's leader makes it wait and reports what it wants (holder.py).
+The placement leader then computes new slices (division.py). It orders other shards to give up capacity, and
+passes that on only after they have confirmed (ledger.py). If the namespace is full, the order says so. The
+shard then evicts or refuses without waiting, and its regular reports keep asking.
 """

@@ -1,11 +1,11 @@
-"""Decides the slices of one limit of one namespace. Pure.
+"""Pure functions that divide one limit of one namespace into slices.
 
 Invariants:
-- A slice grows only by room that no shard holds or was promised. So the sum stays within the limit.
-- While the namespace has room, and if it never evicts, no shard is told to go below its use.
-- A shard without a leader keeps its slice, but what it does not use of it makes no namespace full.
-- Slices change only when a shard asks, when they exceed the limit, or when much of it is unassigned: each
-  change is an entry in a shard's log.
+- A slice grows only by capacity that no shard holds or was promised, so the sum stays within the limit.
+- No shard is told to go below its usage while the namespace has capacity, or if it never evicts.
+- A shard without a leader keeps its slice, but the unused part never makes a namespace full.
+- Slices change only when a shard asks, when they exceed the limit, or when much of it is unassigned, because
+  each change is an entry in a shard's log.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ UNASSIGNED_MAX = 8
 
 
 class Claim(NamedTuple):
-    """The statistics of one shard; see SliceReport in node_messages.proto.
+    """The usage and demand of one shard. See SliceReport in node_messages.proto.
 
     Attributes:
-        promised: the slice of an order that it has not confirmed yet; None: there is none.
-        leads: it has a leader that can take orders.
-        is_evicting: that order makes it evict down to `promised`.
+        promised: The slice in an order that the shard has not confirmed yet, or None if there is no such
+            order.
+        leads: Whether the shard has a leader that can follow orders.
+        is_evicting: Whether the pending order makes the shard evict down to `promised`.
     """
 
     used: int
@@ -39,17 +40,17 @@ class Claim(NamedTuple):
 
     @property
     def held(self) -> int:
-        """The most that it may use before its next report."""
+        """The most that the shard may use before its next report."""
         return max(self.used, self.granted, self.promised or 0)
 
     @property
     def expected(self) -> int:
-        """What it will hold when it has followed its orders."""
+        """The slice that the shard will hold once it has followed its orders."""
         return self.granted if self.promised is None else self.promised
 
     @property
     def staying(self) -> int:
-        """What it will still use then."""
+        """The usage that will remain once the shard has followed its orders."""
         return min(self.used, self.expected) if self.is_evicting else self.used
 
     @property
@@ -66,7 +67,7 @@ class Grant(NamedTuple):
 
 
 def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int, Grant]:
-    """The orders that are due, by group. evicts: the namespace does."""
+    """Returns the orders that are due, by group. `evicts` says whether the namespace evicts."""
     unassigned = limit - sum(claim.held for claim in claims.values())
     ready = [group for group, claim in claims.items() if claim.leads and claim.promised is None]
     if unassigned >= 0 and not any(claim.wanted for claim in claims.values()):
@@ -83,7 +84,7 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
 
     def grant(group: int, size: int) -> Grant:
         claim = claims[group]
-        # Wishes are estimates, so those of other shards are no reason to refuse a write.
+        # Demands are estimates, so the demands of other shards are no reason to refuse a write.
         is_full = least[group] <= size < claim.demand and (evicts or claim.wanted > room)
         return Grant(size, evicts and size < claim.used, is_full)
 
@@ -94,7 +95,7 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
             break
         orders[group] = grant(group, targets[group])
         lack -= surplus
-    is_settled = not orders and len(ready) == len(led)  # no more room is about to be given up
+    is_settled = not orders and len(ready) == len(led)  # no more capacity is about to be freed
     for group in ready:
         claim = led[group]
         if claim.wanted and group not in orders:
@@ -107,7 +108,10 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
 
 
 def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
-    """Each keeps what it uses. Wishes are met whole, one by one: equal parts may be too small for a value."""
+    """Divides the limit of a non-evicting namespace, in which each shard keeps what it uses.
+
+    Requests for more are met in full, one by one, because equal parts may be too small for a value.
+    """
     shares = {group: claim.used for group, claim in claims.items()}
     rest = max(0, limit - sum(shares.values()))
     for group, claim in sorted(claims.items(), key=lambda item: (not item[1].needed, item[1].wanted)):
@@ -118,9 +122,11 @@ def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
 
 
 def _evicting_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
-    """First room for one value, then fair shares for shards in use, then for idle shards.
+    """Divides the limit of an evicting namespace.
 
-    Equal shares may be too small for any value. Shards in which a write waits get that room first.
+    Each shard first gets space for one value, beginning with shards in which a write is waiting, because
+    equal shares may be too small for any value. Then the active shards get fair shares, and finally the idle
+    ones.
     """
     shares = dict.fromkeys(claims, 0)
     value = max(claim.needed for claim in claims.values())
@@ -142,7 +148,10 @@ def _evicting_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
 
 
 def _with_spare(limit: int, shares: Mapping[int, int]) -> dict[int, int]:
-    """Adds the rest of the limit: a quarter evenly, the most in proportion, as large shards grow most."""
+    """Adds the unused part of the limit to the shares.
+
+    A quarter is spread evenly and the rest proportionally, because large shards grow most.
+    """
     total = sum(shares.values())
     spare = max(0, limit - total)
     return {

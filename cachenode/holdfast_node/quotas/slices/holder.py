@@ -1,12 +1,12 @@
-"""A shard's side of the slices: lets writes wait for room, asks for it, and follows orders.
+"""A shard's side of the slices: makes writes wait for capacity, requests it, and follows orders.
 
 Invariants:
-- Nothing here decides whether a write takes effect: the state does, by the slice in its policy. Waiting only
-  spares callers a refusal, and keys an eviction, while the namespace has room.
-- Writes wait for an answer at most PATIENCE seconds, and then no more until an order arrives.
-- One order is followed at a time, and only if it has the ticket of the present reports. The ticket changes
-  when an order has taken effect, and with the leader. So an order that is late or retried does nothing.
-- An order takes away no room that is in use, unless it says that keys are to be evicted.
+- Nothing here decides whether a write takes effect: the state machine does, by the slice in its policy.
+  Waiting only avoids refusals and evictions while the namespace has capacity.
+- Writes wait at most `PATIENCE` seconds for an answer. After that they do not wait until an order arrives.
+- One order is followed at a time, and only if it has the ticket of the current reports. The ticket changes
+  when an order has taken effect and when the leader changes, so a late or retried order does nothing.
+- An order takes away no capacity that is in use, unless it says that keys are to be evicted.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from holdfast_node.raft_group import Driver, RaftGroup
 # All times are in seconds.
 PATIENCE = 2.0
 FULL_FOR = 1.5
-"""How long the answer that the namespace is full is believed: three reports, each of which renews it."""
+"""How long a shard believes that its namespace is full: three reports, each of which renews it."""
 IDLE_AFTER = 2.0
 _NO_ANSWER = OpResult(
     int(Reason.BUSY),
@@ -42,7 +42,7 @@ _NO_ANSWER = OpResult(
 
 
 class SlicedShard(Protocol):
-    """What a holder sees of its shard: shard.Shard."""
+    """The part of shard.Shard that a `SliceHolder` uses."""
 
     entry: MapEntry
     clock: Clock
@@ -56,14 +56,14 @@ class SlicedShard(Protocol):
 
 @dataclass(slots=True)
 class _Claim:
-    """What a leader knows about one limit. SliceReport and SliceOrder explain most fields.
+    """A leader's state for one limit. SliceReport and SliceOrder explain most fields.
 
     Attributes:
-        ordered: the slice of the last order, until the state has it and has evicted what it must.
-        followed: how many orders have taken effect.
-        under_way: the growth of writes that are proposed and have no outcome yet.
-        lacked: growth that had no room since the last order.
-        waiting: the growth of the write that waits, with that under way.
+        ordered: The slice in the last order, until the state machine has applied it and finished evicting.
+        followed: The number of orders that have taken effect.
+        under_way: The growth from writes that are proposed and have no outcome yet.
+        lacked: The growth that did not fit since the last order.
+        waiting: The growth from the waiting write, plus `under_way`.
     """
 
     ordered: int | None = None
@@ -77,11 +77,12 @@ class _Claim:
 
 
 class SliceHolder:
-    """See the module docstring.
+    """Admits a shard's writes against its slices, and requests larger slices when they run out.
 
     Attributes:
-        units: those in which the shard shares a limit with other shards. Empty: writes need no `admit`.
-        report_soon: makes the node send a report.
+        units: The units in which the shard shares a limit with other shards. If there are none, writes need
+            no `admit`.
+        report_soon: Makes the node send a report.
     """
 
     def __init__(self, shard: SlicedShard) -> None:
@@ -90,12 +91,12 @@ class SliceHolder:
         self.units: tuple[int, ...] = ()
         self.report_soon: Callable[[], None] = lambda: None
         self._claims = (_Claim(), _Claim())
-        self._wait: object | None = None  # identifies the present wait for an answer
+        self._wait: object | None = None  # identifies the current wait for an answer
         self._has_given_up = False
-        self._last_used = (0, 0.0)  # the shard's count of operations, and since when
+        self._last_used = (0, 0.0)  # the shard's operation count, and when it last changed
 
     def want_limit(self, limit: Size) -> None:
-        """The namespace's limits may have changed."""
+        """Adopts the namespace's limits if they have changed."""
         if limit != self._limit:
             self._limit = limit
             keys = self._shard.entry.range
@@ -106,12 +107,15 @@ class SliceHolder:
                     claim.ordered = min(claim.ordered, most) if most else None
 
     def forget(self) -> None:
-        """Drops orders and wishes: they were for another leadership."""
+        """Drops the orders and requests of an earlier leadership."""
         self._claims = (_Claim(), _Claim())
         self._wait, self._has_given_up = None, False
 
     def follow(self, limit: Size) -> None:
-        """A leader's turn under these limits: confirms the orders that the state has followed."""
+        """Adopts the limits and confirms the orders that have taken effect.
+
+        A leader calls this in its turn.
+        """
         self.want_limit(limit)
         for unit in self.units:
             claim, state = self._claims[unit], self._shard.state
@@ -121,7 +125,7 @@ class SliceHolder:
                 self.report_soon()
 
     def sizes(self) -> Size:
-        """The slice that the state should have."""
+        """Returns the slice that the state machine should have."""
         if not self.units:
             return self._limit
         pairs = zip(self._shard.state.granted(), self._claims, strict=True)
@@ -130,7 +134,10 @@ class SliceHolder:
     # ---- writes ----------------------------------------------------------------------------------------
 
     def admit(self, ops: Sequence[Op]) -> Callable[[], None] | None:
-        """None: these writes must wait; a turn follows. Otherwise what to call when they have an outcome."""
+        """Admits writes, and returns a callback to run when they have an outcome.
+
+        Returns None if the writes must wait, in which case the shard gets another turn later.
+        """
         total, largest = self._shard.state.growth(ops)
         # No slice helps a write that is larger than the limit.
         units = [unit for unit in self.units if total[unit] and largest[unit] <= self._limit[unit]]
@@ -147,7 +154,7 @@ class SliceHolder:
         return partial(_release, [(self._claims[unit], total[unit]) for unit in units])
 
     def _granted(self, unit: int) -> int:
-        """The smaller of the present slice and the ordered one, either of which a new entry may meet."""
+        """Returns the smaller of the current and the ordered slice, since either may apply to a new entry."""
         granted, ordered = self._shard.state.granted()[unit], self._claims[unit].ordered
         return granted if ordered is None else min(granted, ordered)
 
@@ -181,8 +188,8 @@ class SliceHolder:
             self._shard.request_turn()
 
     def explained(self, refusal: OpResult) -> OpResult:
-        """The refusal with its true cause: the state knows nothing of the other shards."""
-        # Without a time to come back, the write alone is larger than the limit.
+        """Returns the refusal with its true cause, since the state machine knows no other shards."""
+        # A refusal without a retry time means that the write alone is larger than the limit.
         if not (self.units and refusal.field in LIMIT_FIELDS and refusal.retry_after_ms):
             return refusal
         state, unit = self._shard.state, LIMIT_FIELDS.index(refusal.field)
@@ -195,7 +202,7 @@ class SliceHolder:
     # ---- the placement leader --------------------------------------------------------------------------
 
     def reports(self) -> Iterator[SliceReport]:
-        """One for each limit that the shard shares."""
+        """Yields a report for each limit that the shard shares."""
         shard, now = self._shard, self._shard.clock.monotonic()
         if shard.operations != self._last_used[0]:
             self._last_used = shard.operations, now

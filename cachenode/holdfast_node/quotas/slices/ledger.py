@@ -1,11 +1,11 @@
-"""The placement leader's side of the slices: turns reports into orders, and remembers those under way.
+"""The placement leader's side of the slices: turns reports into orders, and tracks pending orders.
 
 Invariants:
-- A shard has one order under way for each limit. It is repeated until a leader reports a later ticket, which
-  makes it void (holder.py). Until then the larger of the old and the new slice counts.
+- A shard has at most one pending order for each limit. It is repeated until a leader reports a later ticket,
+  which voids it (holder.py). Until then, the larger of the old and the new slice counts.
 - Nothing is ordered for a namespace while the slice of one of its shards is unknown.
-- The next placement leader needs none of this memory: every replica reports its slice. Its first order to
-  each shard changes nothing but the ticket, so that no order of its predecessor can arrive later.
+- The next placement leader needs none of this state, because every replica reports its slice. Its first order
+  to each shard changes only the ticket, so that no late order of its predecessor can take effect.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from holdfast_node.quotas.slices.division import Claim, Grant, grants
 
 # All times are in seconds.
 SETTLE = 0.6
-"""A new placement leader waits until the one before has stepped down, and for one more report."""
+"""How long a new placement leader waits for its predecessor to step down, plus one report."""
 REPEAT_AFTER = 0.4
 DIVIDE_EVERY = 0.25
-"""Unless a write waits: then every report counts."""
+"""The interval between recomputing slices. While a write is waiting, every report triggers it."""
 
 
 class _Promise(NamedTuple):
@@ -36,14 +36,14 @@ class _Promise(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """The statistics of a slice, and the node that has reported it."""
+    """A slice report and the node that sent it."""
 
     report: SliceReport
     node: int
 
 
 class SliceLedger:
-    """See the module docstring."""
+    """Computes slice orders from the nodes' reports, and repeats them until they are confirmed."""
 
     def __init__(self, send: Callable[[int, SliceOrder], None]) -> None:
         self._send = send
@@ -68,7 +68,7 @@ class SliceLedger:
         self._ordered &= known.keys()
         for key, promise in list(self._promises.items()):
             last = known.get(key)
-            # Without a leader it stays under way: the next one may still commit the entry.
+            # Without a leader the order stays pending, because the next leader may still commit the entry.
             if last is None or (last.report.leads and last.report.ticket > promise.order.ticket):
                 del self._promises[key]
             elif last.report.leads and now - promise.at > REPEAT_AFTER:
@@ -79,7 +79,7 @@ class SliceLedger:
         for name, unit in sorted(limited):
             space = state.namespaces[name]
             groups = [row.group for row in state.row(name)]
-            # A restore writes past the leaders' queues, and takes the room that it needs: handover.py.
+            # A restore bypasses the leaders' queues and takes the capacity that it needs (handover.py).
             is_restored = restore is not None and name in restore.staged
             if is_restored or not space.limits[unit] or any((group, unit) not in known for group in groups):
                 continue
@@ -91,7 +91,7 @@ class SliceLedger:
                     self._order(known[group, unit], grant, used - claims[group].used, now)
 
     def _has_voided_old_orders(self, shards: list[_Known], now: float) -> bool:
-        """Sends the first order to the leaders that have had none. True: all of them have followed it."""
+        """Sends a first order to each leader that has had none, and returns whether all have followed it."""
         led = {(each.report.group, each.report.unit): each for each in shards if each.report.leads}
         for key, each in led.items():
             if key not in self._ordered:
@@ -117,7 +117,10 @@ class SliceLedger:
 
 
 def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _Known]:
-    """By group and unit: the report of a leader, or else that of the replica that has applied most."""
+    """Returns the best report for each group and unit.
+
+    That is the leader's report, or else the report of the replica that has applied the most.
+    """
     replicas: dict[tuple[int, int], list[_Known]] = defaultdict(list)
     for node, last in controller.last_reports.items():
         is_down = now - last.at > DOWN_AFTER

@@ -1,18 +1,18 @@
-"""The requests of one namespace that wait on this node, before they are decoded. They start in pieces.
+"""Queues one namespace's requests before they are decoded, and starts them in chunks.
 
-While another namespace is active, a piece is small, and only some are in progress. That bounds what another
-namespace finds ahead of it: in the event loop, in the WAL and on the followers. Each queue starts about one
-piece in a pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts
+While another namespace is active, chunks are small, and only a few are in progress. That bounds the work that
+another namespace finds ahead of it in the event loop, in the WAL and on the followers. Each queue starts
+about one chunk per pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts
 immediately.
 
-A node that a flood keeps busy makes a request wait at each of its steps. So while another namespace has light
-traffic, a queue gives way: it has fewer pieces in progress, and leaves gaps between them.
+On a node that a flood keeps busy, a request waits at each of its steps. A queue therefore gives way while
+another namespace has light traffic: it has fewer chunks in progress, and leaves gaps between them.
 
 Invariants:
-- Requests start in the order of their arrival. Only a renewal whose caller has nothing else waiting, and the
-  later operations of a call that has started, may go first.
-- A request waits at most LIMIT_WAIT_S for a limit, and half of its time in all. Then it is refused with BUSY,
-  unless it is a delete or renewal that the rates let pass.
+- Requests start in order of arrival. Only a renewal whose caller has nothing else waiting, and the later
+  operations of a call that has started, may go first.
+- A request waits at most LIMIT_WAIT_S for a limit, and at most half of its timeout in total. It is then
+  refused with BUSY, unless it is a delete or renewal that the rates let pass.
 """
 
 from __future__ import annotations
@@ -31,37 +31,49 @@ from holdfast_node import limits
 from holdfast_node.cache.op import READ_KINDS, Op
 from holdfast_node.quotas.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
 
-# A cost is counted in keys. So many bytes cost as much as one.
+# Costs are measured in keys. This many bytes cost as much as one key.
 KEY_COST_BYTES: Final = limits.KIB
 PIECE_COST: Final = 128
-"""About half a millisecond of the loop. An operation is not divided, so one piece may cost more."""
+"""The target cost of a chunk, about half a millisecond of the event loop.
+
+An operation is not divided, so a chunk may cost more.
+"""
 CALL_COST: Final = 4
-"""What a call adds to the cost of its keys. Only the loop of this node pays it."""
+"""The cost of a call on top of its keys, which only this node's event loop pays."""
 IN_PROGRESS_COST: Final = 8 * PIECE_COST
 GIVING_WAY_COST: Final = 2 * PIECE_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
-"""What a queue that gives way may have in progress, and may start in a second. Both include CALL_COST."""
+"""The cost that a queue may have in progress, and may start per second, while it gives way.
+
+Both include CALL_COST.
+"""
 READ_SHARE: Final = 0.25
-"""Of a write's cost, for that rate: a read needs no sync, and no work of the followers."""
+"""The cost of a read relative to a write, when a queue paces itself to give way.
+
+A read needs no sync and no work from the followers.
+"""
 STUCK_FACTOR: Final = 4
 STUCK_S_MIN, STUCK_S_MAX = 0.02, 0.2
-"""A piece is stuck if it takes this many times as long as the quick ones, within these bounds.
+"""A chunk is stuck once it takes STUCK_FACTOR times as long as quick ones, within these bounds.
 
 It then no longer counts as in progress, so that a shard without a leader does not stop the others.
 """
 STUCK_GROWTH: Final = 1.25
-"""With each slow answer. A quick one lowers the time immediately."""
+"""The factor by which each slow response raises the stuck threshold.
+
+A quick response lowers it immediately.
+"""
 LIMIT_WAIT_S: Final = 0.5
 NOTICE_S: Final = 0.2
 WAIT_SHARE: Final = 0.5
 SLEEP_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.05
-"""Of a queue that gives way, after a large operation."""
+"""The longest pause that a queue makes after a large operation while it gives way."""
 WAITING_COST_MAX: Final = 16_384
-"""Beyond it, a stream that has a waiting frame is not read."""
+"""The queued cost beyond which a stream that has a waiting frame is no longer read."""
 REST_FACTOR: Final = 25
 REST_S_MAX: Final = 2.0
-"""A refusal is followed by a rest, this many times as long as it took, and at most this long."""
+"""After a refusal, a caller rests REST_FACTOR times as long as it took, up to this limit."""
 _BEYOND_SHARE: Final = error(
     Reason.BUSY,
     "the request could not start within half of its timeout: either the timeout is too short, or the"
@@ -69,13 +81,17 @@ _BEYOND_SHARE: Final = error(
     retry_after_ms=int(1000 * LIMIT_WAIT_S),
 )
 LIGHT_S: Final = 0.5
-"""How long such a request counts. At least the report interval, since reports inform the other nodes."""
+"""How long a request that did not wait counts as light traffic.
+
+This must be at least the report interval, because reports inform the other nodes.
+"""
 
 
 class Piece:
-    """Operations that have started together. Pass it to `Queue.end` when they are answered.
+    """Operations that started together. Pass the chunk to `Queue.end` when they are answered.
 
-    unanswered: for its owner, to count them down.
+    Attributes:
+        unanswered: A counter with which the owner tracks the remaining operations.
     """
 
     __slots__ = ("calls", "cost", "deposit", "reads", "started_at", "unanswered")
@@ -89,11 +105,13 @@ class Work(ABC):
     """A frame, or unary calls that have arrived together.
 
     Attributes:
-        cost: an estimate, without decoding.
-        calls: how many a piece of it answers.
-        unary: the operation of the first call. None: a frame, whose client spreads its retries by itself.
-        limit_at, late_at: when it stops waiting for a limit, and for its turn.
-        refusal: once a part is refused, so is the rest. Otherwise later writes would overtake that part.
+        cost: The cost, estimated without decoding.
+        calls: The number of calls that one chunk of this work answers.
+        unary: The operation of the first call, or None for a frame, whose client spreads out its own retries.
+        limit_at: When the work stops waiting for a rate limit.
+        late_at: When the work stops waiting for its turn.
+        refusal: The error with which a part was refused. The rest is refused too, or later writes would
+            overtake that part.
     """
 
     calls = 1
@@ -108,15 +126,15 @@ class Work(ABC):
 
     @abstractmethod
     def is_over(self) -> bool:
-        """Whether nothing is left to start or refuse."""
+        """Returns whether nothing is left to start or refuse."""
 
     @abstractmethod
     def upkeep(self) -> Upkeep | None:
-        """The kind of the next operation."""
+        """Returns the kind of upkeep that the next operation is, or None if it is not upkeep."""
 
     @abstractmethod
     def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
-        """Decodes the next operations, at least one. Returns the valid ones. `start` follows."""
+        """Decodes at least one more operation, and returns the valid ones. The queue calls `start` next."""
 
     @abstractmethod
     def start(self, piece: Piece) -> None:
@@ -124,13 +142,14 @@ class Work(ABC):
 
     @abstractmethod
     def refuse(self, problem: HoldfastError) -> int:
-        """Refuses the next operations, up to the next `Upkeep`. Returns the cost of that."""
+        """Refuses the operations up to the next `Upkeep`, and returns the cost of doing so."""
 
 
 class LightTraffic:
-    """Which namespaces have light traffic: a recent request started without waiting. One for a node.
+    """Tracks which namespaces have light traffic, meaning that a recent request did not wait.
 
-    The queues of other namespaces slow down for them. A flood always waits, so none slows down for a flood.
+    Each node has one instance. The queues of other namespaces slow down for light traffic. A flood always
+    waits, so no queue slows down for a flood.
     """
 
     def __init__(self) -> None:
@@ -139,22 +158,22 @@ class LightTraffic:
         self._elsewhere_until = -math.inf
 
     def note(self, namespace: str, now: float) -> None:
-        """Records a request that did not wait. Ignores those of workers, and of unknown callers."""
+        """Records a request that did not wait, unless it came from a worker or an unknown caller."""
         if namespace not in ("", JOBS_NAMESPACE):
             self._until.pop(namespace, None)
             self._until[namespace] = now + LIGHT_S
 
     def learn(self, elsewhere: Sequence[str], until: float) -> None:
-        """Takes the namespaces that have light traffic on other nodes."""
+        """Records the namespaces that have light traffic on other nodes."""
         self._elsewhere, self._elsewhere_until = elsewhere, until
 
     def here(self, now: float) -> set[str]:
-        """The namespaces that have light traffic on this node."""
+        """Returns the namespaces that have light traffic on this node."""
         self._until = {name: until for name, until in self._until.items() if now < until}
         return set(self._until)
 
     def is_beside(self, namespace: str, now: float) -> bool:
-        """Whether another namespace has light traffic, on any node."""
+        """Returns whether another namespace has light traffic, on any node."""
         for name, until in reversed(self._until.items()):
             if name != namespace:
                 if now < until:
@@ -164,12 +183,12 @@ class LightTraffic:
 
 
 class Queue:
-    """See the module docstring.
+    """Starts a namespace's requests in order, within its rate limits and its share of the node.
 
     Attributes:
-        is_needed: False: requests may start without it.
-        waiting_cost: of the requests in it.
-        limit_listeners: called while a limit holds up requests, at most every NOTICE_S.
+        is_needed: Whether requests must go through the queue.
+        waiting_cost: The total cost of the queued requests.
+        limit_listeners: Callbacks that run while a limit holds up requests, at most every NOTICE_S.
     """
 
     def __init__(self, rates: Rates, light: LightTraffic, now: Callable[[], float]) -> None:
@@ -189,17 +208,23 @@ class Queue:
         self._waits_for: Bucket | None = None
         self._waits_for_room = self._is_running = False
         self._rest_until = self._paced_until = 0.0
-        self._late_at = 0.0  # the latest of the waiting work
+        self._late_at = 0.0  # the latest `late_at` of the waiting work
 
     def configure(self, *, is_shared: bool) -> None:
-        """Call after a change of the rates too. is_shared: another namespace is active."""
+        """Updates the queue after the rates or the active namespaces have changed.
+
+        `is_shared` says whether another namespace is active.
+        """
         self._is_shared = is_shared
         self.is_needed = is_shared or bool(self.rates.buckets or self._waiting)
         if self._waiting:
             self._run_after(0.0)
 
     def enter(self, work: Work, *, may_go_first: bool) -> None:
-        """Starts the work, now or later. may_go_first: it is one operation, and must follow no other."""
+        """Starts the work, now or later.
+
+        `may_go_first` means that the work is a single operation that need not follow any other.
+        """
         now = self._now()
         if not self._waiting:
             self._waiting.append(work)
@@ -244,7 +269,7 @@ class Queue:
         return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # it rests first
 
     def end(self, piece: Piece) -> None:
-        """The piece is answered, or its caller has gone. Call it once."""
+        """Records that a chunk has been answered, or that its caller has gone. Call this once per chunk."""
         now = self._now()
         stuck_s = min(STUCK_FACTOR * (now - piece.started_at), STUCK_GROWTH * self._stuck_s, STUCK_S_MAX)
         self._stuck_s = max(STUCK_S_MIN, stuck_s)
@@ -256,7 +281,7 @@ class Queue:
             self._run_after(0.0)
 
     def rest_until(self, took_s: float) -> float:
-        """Until when a caller should be held up after a refusal that took this long."""
+        """Returns until when a caller should be held up after a refusal that took `took_s`."""
         now = self._now()
         self._rest_until = min(max(self._rest_until, now) + REST_FACTOR * took_s, now + REST_S_MAX)
         return self._rest_until
@@ -276,7 +301,7 @@ class Queue:
             self._timer = loop.call_soon(self._run)
 
     def _run(self) -> None:
-        """Starts or refuses about one piece."""
+        """Starts or refuses about one chunk."""
         waiting, now = self._waiting, self._now()
         budget = PIECE_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
         self._is_running, self._waits_for_room = True, False
@@ -297,7 +322,10 @@ class Queue:
         self.configure(is_shared=self._is_shared)
 
     def _step(self, work: Work, now: float) -> int:
-        """Starts or refuses the next operations. Returns the cost; 0: they wait, and a timer is set."""
+        """Starts or refuses the next operations, and returns their cost.
+
+        Returns 0 and sets a timer if they must wait.
+        """
         exhausted = self.rates.exhausted(now)
         self._wait_for(exhausted, now)
         if work.refusal is None and exhausted and now >= work.limit_at:
@@ -319,7 +347,7 @@ class Queue:
         return 0
 
     def _must_wait(self, now: float) -> bool:
-        """Whether the next piece must leave room for other namespaces. If so, a timer is set."""
+        """Returns whether the next chunk must wait for other namespaces, and sets a timer if so."""
         if not self._is_shared:
             return False
         cost_max, call_cost = IN_PROGRESS_COST, 0
@@ -350,7 +378,10 @@ class Queue:
             self._waits_for = bucket
 
     def _start(self, work: Work, now: float, *, is_charged: bool) -> int:
-        """is_charged: the rates have let one operation pass."""
+        """Starts the next chunk of the work, and returns its cost.
+
+        `is_charged` means that the rates have already let a single operation pass.
+        """
         keys_max, bytes_max = (1, math.inf) if is_charged else self.rates.piece_max()
         if self._is_shared:
             keys_max, bytes_max = min(keys_max, PIECE_COST), min(bytes_max, PIECE_COST * KEY_COST_BYTES)
@@ -361,7 +392,7 @@ class Queue:
         self._in_progress_cost += piece.cost
         self._in_progress_calls += piece.calls
         cost = piece.cost + CALL_COST * work.calls
-        # One piece can be saved up, so small requests that arrive together do not wait for each other.
+        # One chunk can be saved up, so small requests that arrive together do not wait for each other.
         saved_s = PIECE_COST / GIVING_WAY_COST_PER_S
         paced_cost = cost - reads * (1 - READ_SHARE)
         paced_until = max(self._paced_until, now - saved_s) + paced_cost / GIVING_WAY_COST_PER_S
@@ -371,7 +402,7 @@ class Queue:
 
 
 def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:
-    """The operations as a limit counts them, the reads among them, the bytes written, the keys touched."""
+    """Counts the operations as a rate limit does, the reads, the bytes written and the keys touched."""
     operations = reads = written_bytes = further_keys = 0
     for op in ops:
         rows = 1

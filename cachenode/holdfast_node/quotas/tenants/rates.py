@@ -1,12 +1,12 @@
-"""This node's slices of a namespace's limits on operations and bytes a second, as token buckets.
+"""Token buckets for this node's slices of a namespace's operations and bytes per second.
 
-A bucket lets a piece of work pass while its balance is not negative, and is charged afterwards. So the cost
-need not be known in advance, and a request of any size passes some time.
+A bucket lets a chunk of work pass while its balance is not negative, and is charged afterwards. The cost
+therefore need not be known in advance, and a request of any size passes eventually.
 
 Invariant: deletes and lease renewals never wait for bytes. If the operations are used up or have no limit,
 each of the two kinds has a bucket of its own.
 
-No I/O: `now` is monotonic seconds. placement/policies/shares.py computes the slices.
+This module does no I/O, and `now` is in monotonic seconds. placement/policies/shares.py computes the slices.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from holdfast_node.limits import KIB
 BURST_S: Final = 0.3
 """An unused slice is saved up for this long."""
 PIECE_S: Final = 0.05
-"""A piece of work should use about this much of a slice."""
+"""A chunk of work should use about this many seconds of a slice."""
 RATE_MIN: Final = 0.001
 UPKEEP_SHARE: Final = 0.05
 UPKEEP_PER_S_MIN: Final = 50.0
-"""The rate of an `Upkeep` beyond the limit: that share of the slice, and at least this."""
+"""The minimum rate for each kind of `Upkeep` beyond the limit, if UPKEEP_SHARE gives less."""
 UPKEEP_PER_S_WITHOUT_LIMIT: Final = 2000.0
-"""The same for a tenant whose operations have no limit."""
+"""The rate for each kind of `Upkeep` if the tenant has no limit on operations."""
 HEADROOM: Final = 1.1
 MEASURE_S_MIN: Final = 0.2
 FIRST_READ_BYTES: Final = 64 * KIB
-"""What a read is expected to return before any has been answered."""
+"""The expected size of a read's result, before any read has been answered."""
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 3600.0
 RESERVED_S_MAX: Final = 30.0
-"""Times to return are given out this far ahead. Callers that ignore theirs use up no more."""
+"""How far ahead retry times are handed out. Callers that ignore theirs cannot use up more than this."""
 
 
 class Upkeep(Enum):
@@ -50,9 +50,9 @@ class Bucket:
     """A token bucket that may run into debt, and measures its demand.
 
     Attributes:
-        name: of the limit, as in `Limits`.
-        limit: a second, for the whole cluster.
-        rate: this node's slice of it.
+        name: The name of the limit, as in `Limits`.
+        limit: The limit per second for the whole cluster.
+        rate: This node's slice of the limit.
     """
 
     def __init__(self, name: str, limit: float, rate: float, now: float) -> None:
@@ -65,14 +65,17 @@ class Bucket:
         self._waits_since: float | None = None
 
     def balance(self, now: float) -> float:
-        # A small slice saves up as much as an equal one. Or its bursts would ask for more than it uses.
+        # A small slice saves up as much as an equal share, or its bursts would ask for more than it uses.
         capacity = BURST_S * max(self.rate, self._equal_part)
         self._balance = min(capacity, self._balance + (now - self._at) * self.rate)
         self._at = now
         return self._balance
 
     def seconds_for(self, amount: float) -> float:
-        """How long the node takes for it. A small slice grows to an equal one when there is demand."""
+        """Returns how long this node needs to earn `amount` tokens.
+
+        It assumes at least an equal share, because a small slice grows to that when there is demand.
+        """
         return amount / max(self.rate, self._equal_part)
 
     def set_rate(self, rate: float, now: float) -> None:
@@ -80,7 +83,7 @@ class Bucket:
         self.rate = max(rate, RATE_MIN)
 
     def take(self, amount: float, now: float) -> None:
-        """A negative amount returns tokens."""
+        """Takes tokens from the bucket, or puts them back if the amount is negative."""
         self._balance = self.balance(now) - amount
         self._used += amount
 
@@ -91,7 +94,7 @@ class Bucket:
         self._waits_since = now if is_waiting else None
 
     def demand(self, now: float) -> float:
-        """What the tenant would use here in a second: the rate that it had while it did not wait."""
+        """Estimates the tenant's demand per second on this node, from its rate while it was not waiting."""
         seconds = now - self._measured_at
         if seconds >= MEASURE_S_MIN:
             self.note_waiting(now, is_waiting=self._waits_since is not None)
@@ -103,7 +106,7 @@ class Bucket:
         return min(self._demand, self.limit)
 
     def start_over(self, rate: float, now: float) -> None:
-        """For a tenant that has just arrived: it asks for this rate until its demand is measured."""
+        """Resets the bucket for a newly active tenant, which asks for `rate` until its demand is measured."""
         self._equal_part = rate
         self.set_rate(rate, now)
         self._demand, self._measured_at, self._used, self._waited_s = rate, now, 0.0, 0.0
@@ -118,11 +121,14 @@ class Rates:
         self.bytes: Bucket | None = None
         self.buckets: list[Bucket] = []
         self._upkeep: dict[Upkeep, Bucket] = {}
-        self._reads, self._read_bytes = 1.0, float(FIRST_READ_BYTES)  # of the latest thousand or so
+        self._reads, self._read_bytes = 1.0, float(FIRST_READ_BYTES)  # over roughly the last 1,000 reads
         self._reserved_until = 0.0
 
     def set_limits(self, operations_per_s: int, bytes_per_s: int, nodes: int, now: float) -> None:
-        """A new or changed limit begins with an equal slice for each node, and without debt."""
+        """Applies the limits.
+
+        A new or changed limit begins with an equal slice for each node, and without debt.
+        """
 
         def bucket(old: Bucket | None, name: str, limit: int) -> Bucket | None:
             if old is not None and old.limit == limit:
@@ -136,11 +142,11 @@ class Rates:
             self.buckets, self._reserved_until = buckets, 0.0
 
     def exhausted(self, now: float) -> Bucket | None:
-        """The bucket that must be waited for."""
+        """Returns a bucket that is in debt, or None if work may pass."""
         return next((bucket for bucket in self.buckets if bucket.balance(now) < 0), None)
 
     def bucket_for(self, kind: Upkeep | None, now: float) -> Bucket | None:
-        """The bucket that has a token for such an operation, which would otherwise wait or be refused."""
+        """Returns a bucket with a token for upkeep that would otherwise wait or be refused, or None."""
         if kind is None:
             return None
         if self.operations is not None and self.operations.balance(now) >= 0:
@@ -153,13 +159,13 @@ class Rates:
         return bucket if bucket.balance(now) >= 0 else None
 
     def lets_go_first(self, now: float) -> bool:
-        """Whether a renewal may pass the requests that wait. If so, it has been charged."""
+        """Returns whether a renewal may overtake the waiting requests, and charges it if so."""
         if bucket := self.bucket_for(Upkeep.RENEWAL, now):
             bucket.take(1, now)
         return bucket is not None
 
     def piece_max(self) -> tuple[float, float]:
-        """The operations and the bytes of one piece of work."""
+        """Returns the maximum operations and bytes of one chunk of work."""
         operations = PIECE_S * self.operations.rate if self.operations else math.inf
         size_bytes = PIECE_S * self.bytes.rate if self.bytes else math.inf
         return min(operations, size_bytes * self._reads / max(1.0, self._read_bytes)), size_bytes
@@ -184,7 +190,7 @@ class Rates:
             self._read_bytes += size_bytes
 
     def settle(self, reads: int, deposit: float, now: float) -> None:
-        """Returns the deposit of reads whose answers have been charged."""
+        """Refunds the deposit of reads whose responses have been charged."""
         if self.bytes is not None:
             self.bytes.take(-deposit, now)
             self._reads += reads
@@ -192,10 +198,11 @@ class Rates:
                 self._reads, self._read_bytes = self._reads / 2, self._read_bytes / 2
 
     def return_at(self, operations: int, written_bytes: int, reads: int, now: float, latest: float) -> float:
-        """When a refused call should come back: after those that were refused before it have been served.
+        """Returns when a refused call should retry: after the calls refused before it have been served.
 
-        gRPC adds no jitter to a wait that a server names, so with equal waits a burst would return as one.
-        If no time before `latest` is free, it is a random one: others may not come back.
+        gRPC adds no jitter to a wait that a server names, so with equal waits a burst would return all at
+        once. If no time before `latest` is free, a random one is chosen, because other callers may not come
+        back.
         """
         at, latest = max(self._reserved_until, now), min(latest, now + RESERVED_S_MAX)
         if at > latest:
@@ -208,14 +215,17 @@ class Rates:
         return at
 
     def refusal(self, bucket: Bucket, now: float, wait_s: float = 0.0) -> HoldfastError:
-        """BUSY, with this wait, or the time that the debt takes at least."""
+        """Returns a BUSY error whose retry delay is `wait_s`, or longer if the bucket's debt needs it."""
         wait_s = min(max(RETRY_S_MIN, wait_s, -bucket.balance(now) / bucket.limit), RETRY_S_MAX)
         limit = f"{bucket.limit} {bucket.name.removesuffix('_per_s')} a second"
         return limit_refusal(self.namespace, bucket.name, limit, wait_s)
 
 
 def limit_refusal(namespace: str, name: str, limit: str, wait_s: float) -> HoldfastError:
-    """name: of the limit, as in `Limits`. limit: its value and unit."""
+    """Returns the BUSY error for a namespace that is at a limit.
+
+    `name` is the limit's name in `Limits`, and `limit` is its value and unit as text.
+    """
     message = (
         f"namespace {namespace} is at its limit of {limit}: retry in {wait_s:.1f} s, or raise the limit with"
         " `holdfast namespace set`"

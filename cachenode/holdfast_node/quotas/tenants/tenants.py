@@ -1,4 +1,4 @@
-"""What a node keeps for each namespace, which namespaces are active, and its part in handing out slices.
+"""Tracks a node's tenants, which of them are active, and their slices of the rate limits.
 
 A namespace is active if any node has had a request for it lately: its entries also cost on its followers, and
 its clients may be on another node than those that it disturbs. The node's reports carry its usage. The
@@ -32,10 +32,10 @@ class Tenant:
     """One namespace on this node.
 
     Attributes:
-        queue: for the requests of clients.
-        forwarded: for the frames of other nodes, which have charged them to the rates.
-        held_operations, held_bytes: its part of the node's unanswered requests.
-        is_shared: another namespace is active.
+        queue: The queue for clients' requests.
+        forwarded: The queue for frames from other nodes, which have already charged them to the rates.
+        held_operations, held_bytes: The tenant's part of the node's unanswered requests.
+        is_shared: Whether another namespace is active.
     """
 
     def __init__(
@@ -50,24 +50,24 @@ class Tenant:
         self.used_at = -math.inf
 
     def configure(self, *, is_shared: bool) -> None:
-        """Call after a change of the rates too."""
+        """Updates both queues after the rates or the active namespaces have changed."""
         self.is_shared = is_shared
         self.queue.configure(is_shared=is_shared)
         self.forwarded.configure(is_shared=is_shared)
 
 
 class Tenants:
-    """See the module docstring.
+    """The tenants of a node, one for each namespace.
 
     Attributes:
-        strangers: the tenant of requests that will be refused.
-        consumers: the tenant of Takes and Confirms. It has no limits, never waits, and is never active.
-        is_shared: several namespaces are active.
-        report_soon: asks for a report of the node.
+        strangers: The tenant for requests that will be refused.
+        consumers: The tenant for Take and Confirm calls. It has no limits, never waits, and is never active.
+        is_shared: Whether several namespaces are active.
+        report_soon: Makes the node send a report.
     """
 
     def __init__(self, now: Callable[[], float], exists: Callable[[str], bool]) -> None:
-        """exists: whether a namespace is in the shard map."""
+        """Starts with no tenants. `exists` returns whether a namespace is in the shard map."""
         self.report_soon: Callable[[], None] = lambda: None
         self.is_shared = False
         self._now = now
@@ -82,11 +82,11 @@ class Tenants:
         self._answered_until = 0.0
 
     def of(self, namespace: str) -> Tenant:
-        """The tenant of a request, which makes it active."""
+        """Returns the namespace's tenant, and marks it as active."""
         return self._used.get(namespace) or self._use(namespace)
 
     def watch_count(self, namespace: str) -> int:
-        """The watches that clients have open on this node. Asking makes no tenant active."""
+        """Returns how many watches clients have open on this node, without making the tenant active."""
         return self._all.get(namespace, self.strangers).watches.count
 
     def _new(self, name: str) -> Tenant:
@@ -125,7 +125,7 @@ class Tenants:
         self._configure()
 
     def usage(self) -> tuple[Usage, ...]:
-        """For a report. It also ends the activity of namespaces without requests."""
+        """Returns the usage for a report, and marks namespaces without recent requests as inactive."""
         now, found = self._now(), []
         light = self._light.here(now)
         for name, tenant in self._all.items():

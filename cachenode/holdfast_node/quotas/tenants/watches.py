@@ -1,11 +1,11 @@
 """Counts the watches that clients have opened on this node for one namespace, and applies its limit.
 
-The placement leader tells a node how many the others have. The node then opens at most its equal part of the
-free places before it asks again. So nodes that open watches at the same time exceed the limit by at most one
-each, and one node alone can use all of it.
+The placement leader tells a node how many the others have. The node then opens at most an equal share of the
+remaining watches before it asks again. Nodes that open watches at the same time therefore exceed the limit by
+at most one each, and one node alone can use all of it.
 
-Invariant: a watch that resumes passes a full limit, because a split multiplies watches, and a node that has
-died is counted a little longer. Anybody can claim to resume, so that has a bound too.
+Invariant: a resuming watch may exceed the limit, because a split multiplies watches, and a node that has died
+is still counted for a while. Anybody can claim to resume, so this has a bound too.
 """
 
 from __future__ import annotations
@@ -28,7 +28,12 @@ RETRY_S: Final = 1.0
 
 
 class Watches:
-    """See the module docstring. count: those on this node. limit: 0: none."""
+    """Enforces one namespace's limit on watches.
+
+    Attributes:
+        count: The number of watches on this node.
+        limit: The limit for the whole cluster, or 0 if there is none.
+    """
 
     def __init__(self, namespace: str, now: Callable[[], float], report_soon: Callable[[], None]) -> None:
         self.count = self.limit = 0
@@ -46,14 +51,14 @@ class Watches:
         self.limit, self._nodes = limit, nodes
 
     def learn(self, elsewhere: int) -> None:
-        """Takes the number of watches on the other nodes."""
+        """Records the number of watches on the other nodes."""
         self._elsewhere, self._learned_at = elsewhere, self._now()
         self._allowance = math.ceil((self.limit - self.count - elsewhere) / self._nodes)
         self._news.set()
         self._news.clear()
 
     async def wait_for_count(self) -> None:
-        """Returns when `refusal` can decide. Without the placement group, the last count is used."""
+        """Waits until `refusal` can decide. Without the placement group, the last count is used."""
         while self.limit and not self._can_decide():
             self._report_soon()
             with contextlib.suppress(TimeoutError):
@@ -67,7 +72,10 @@ class Watches:
         return self._now() - self._learned_at < NEWS_S and (is_full or self._allowance > 0)
 
     def refusal(self, resumes_in_shards: int) -> HoldfastError | None:
-        """resumes_in_shards: the number of shards of the namespace if the watch resumes, otherwise 0."""
+        """Returns a BUSY error if the limit allows no further watch, or else None.
+
+        `resumes_in_shards` is the namespace's number of shards if the watch resumes, and otherwise 0.
+        """
         if self.limit and self.count + self._elsewhere >= self.limit * max(
             1, RESUMED_FACTOR * resumes_in_shards
         ):
@@ -82,7 +90,7 @@ class Watches:
         self.count += 1
 
     def close(self) -> None:
-        """Reverses `open`."""
+        """Stops counting a watch."""
         self.count -= 1
         if self.limit:
             self._report_soon()

@@ -1,4 +1,4 @@
-"""What a stream needs from the service Devices, and which operations it leaves to that service.
+"""The interface through which a stream passes device operations to the Devices service.
 
 device_router.py decides which way each operation of a session takes.
 """
@@ -21,7 +21,7 @@ from holdfast_node.shard.origin import Origin
 KINDS: Final = {"get_device": "Get", "update_device": "Update", "delete_device": "Delete"}
 """The method of Devices for each kind of operation."""
 LABELS: Final = {kind: f"Devices/{method}" for kind, method in KINDS.items()}
-"""For the metrics."""
+"""The metrics label for each kind of operation."""
 
 Done = Callable[[pb.Result | HoldfastError, Origin | None], None]
 """Receives the outcome, and the origin of the latest answer about the device's key, if there was one."""
@@ -31,21 +31,25 @@ class Reader(Protocol):
     """Answers the gets of one frame."""
 
     def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
-        """Encodes the response from the value of the device's key. None: the operation needs `start`."""
+        """Encodes the response from the value of the device's key.
+
+        Returns None if the operation must go through `start`.
+        """
 
 
 class Prepared(Protocol):
     """An update that was computed from the leader's copy of its document.
 
     Attributes:
-        data, op: the compare-and-set that stores it, and thereby proves that the copy was current.
+        data, op: The compare-and-set that stores the update, encoded and decoded. Its success proves that the
+            copy was current.
     """
 
     data: bytes
     op: Op
 
     def end(self) -> None:
-        """Call it once, when the compare-and-set has any outcome."""
+        """Ends the update. Call this once, when the compare-and-set has an outcome of any kind."""
 
     def result(self, revision: int) -> bytes:
         """Encodes the Result, after the compare-and-set has succeeded with this revision."""
@@ -55,10 +59,13 @@ class Updater(Protocol):
     """Prepares the updates of one frame."""
 
     def wait(self, op: Op, then: Callable[[], None]) -> bool:
-        """Returns whether the update should wait for a prepared one of its device, whose end calls `then`."""
+        """Returns whether the update must wait for a prepared update of the same device.
+
+        If so, `then` is called when that update ends.
+        """
 
     def prepare(self, op: Op, request: DevicesUpdateRequest) -> Prepared | None:
-        """None: the operation needs `start`."""
+        """Computes the update, or returns None if the operation must go through `start`."""
 
 
 class DeviceOperations(Protocol):
@@ -68,7 +75,10 @@ class DeviceOperations(Protocol):
         """Authorizes the operation and starts it. Raises HoldfastError."""
 
     def reader(self, frame: Batch) -> Reader:
-        """Checks what the gets of a frame share. The result is valid until other work of the node runs."""
+        """Returns a reader for the frame's gets, after making the checks that they share.
+
+        The reader is valid only until other work of the node runs.
+        """
 
     def updater(self, frame: Batch) -> Updater:
-        """The same for its updates."""
+        """Returns an updater for the frame's updates, on the same terms as `reader`."""

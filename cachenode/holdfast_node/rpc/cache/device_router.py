@@ -30,14 +30,17 @@ from holdfast_node.requests.stages import COLLECT
 from holdfast_node.rpc.cache.device_operations import DeviceOperations, Prepared, Updater
 
 HELD_MAX: Final = 8
-"""More operations behind one update go to the relay: sorting them again after each would take too long."""
+"""The most operations that are routed again after waiting behind one update.
+
+More than this go to the relay, because sorting them again after each update would take too long.
+"""
 
 _Updates = dict[bytes, tuple[Prepared, Op]]
-"""By key, each with the client's operation."""
+"""Prepared updates by key, each with the client's operation."""
 
 
 class Stream(Protocol):
-    """What the router needs of a stream."""
+    """The part of a stream that the router uses."""
 
     context: NodeContext
     executor: Executor
@@ -49,7 +52,7 @@ class Stream(Protocol):
 
 
 class Destinations(Protocol):
-    """What the router needs of its frame."""
+    """The methods of a frame to which the router passes operations."""
 
     def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None: ...
     def relay(self, operations: Sequence[bytes]) -> None: ...
@@ -57,7 +60,7 @@ class Destinations(Protocol):
 
 
 class DeviceRouter:
-    """The device operations of one frame."""
+    """Routes the device operations of one frame."""
 
     def __init__(self, stream: Stream, frame: Batch, destinations: Destinations) -> None:
         self._stream = stream
@@ -68,7 +71,10 @@ class DeviceRouter:
         self._released: list[bytes] = []  # keys of `_held` that wait for nothing
 
     def route(self, data: Sequence[bytes], ops: Sequence[Op | DecodeError]) -> None:
-        """Starts or holds operations that the frame has counted. Those of plain keys just pass through."""
+        """Starts or holds operations that the frame has counted.
+
+        Operations on plain keys pass straight through.
+        """
         context, frame = self._stream.context, self._frame
         # Without the permission for the key, only Devices can decide whether the caller is the device itself.
         readable, writable = (
@@ -102,7 +108,7 @@ class DeviceRouter:
             self._destinations.execute(kept_data, kept_ops)
 
     def _prepare(self, updater: Updater, op: Op, request: DevicesUpdateRequest, prepared: _Updates) -> bool:
-        """Adds the update to `prepared`, or holds it. False: it needs the relay."""
+        """Adds the update to `prepared`, or holds it. Returns False if it must go to the relay."""
         if self._stream.call.is_abandoned or self._stream.call.is_behind:
             return False  # after a pause of the node, the gateway finds out whether the client has given up
         if update := updater.prepare(op, request):
@@ -112,7 +118,10 @@ class DeviceRouter:
         return op.key in self._held
 
     def _write(self, prepared: _Updates) -> None:
-        """The batch needs no session: it is never sent again, and documents recognise a client's retry."""
+        """Executes the compare-and-sets of the prepared updates as one batch.
+
+        The batch needs no session, because it is never sent again, and documents recognise a client's retry.
+        """
         frame = self._frame
         caller, reply = frame.caller.cleared(frame.namespace, None), partial(self._take_reply, prepared)
         batch = Batch(caller, frame.namespace, b"", reply, began=frame.began, deadline=frame.deadline)
@@ -148,7 +157,10 @@ class DeviceRouter:
             )
 
     def _release(self, key: bytes) -> None:
-        """Routes the held operations of a device soon. Now its shard is in the middle of a turn."""
+        """Schedules the routing of a device's held operations.
+
+        They cannot be routed at once, because the shard is in the middle of a turn.
+        """
         if not self._held[key]:
             del self._held[key]
             return

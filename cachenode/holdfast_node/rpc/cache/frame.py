@@ -1,12 +1,12 @@
-"""One frame of a stream: a batch whose operations are decoded here, all at once or in the pieces of a queue.
+"""One frame of a stream: a batch that is decoded all at once, or in chunks as a queue starts it.
 
 Invariants:
-- Its operations start in their order. After a refusal by the queue only deletes and renewals start.
-- A write is refused if one in an earlier piece has failed for one of its keys. Otherwise the retry of that
-  one would undo it.
+- Its operations start in order. After a refusal by the queue, only deletes and renewals start.
+- A write is refused if a write to one of its keys has failed in an earlier chunk. Otherwise the retry of the
+  earlier write would undo it.
 - No write leaves the queue while the cancellation of its stream may be unread after a pause of the node.
-- Operations beyond FRAME_OPERATIONS_MAX rows are refused.
-- A piece is in progress until its answers have been sent.
+- Operations beyond FRAME_OPERATIONS_MAX items are refused.
+- A chunk is in progress until its responses have been sent.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
 COLUMNS_PIECES_MAX: Final = 4
-"""Columns that are larger than this many pieces of a low limit are divided."""
+"""A GetMany or PutMany is divided if it is larger than this many chunks of a low rate limit."""
 
 
 class Owner(Stream, Protocol):
@@ -57,14 +57,16 @@ class Frame(Batch):
     """A frame with unanswered operations.
 
     Attributes:
-        position: how many operations its stream has had before it.
-        left: operations whose results have not been sent.
-        working: operations that have no result yet, each row of columns counted as one.
-        pays_for_bytes: its answers and documents count against a limit of its tenant.
-        queue, waiting: set if it has entered a queue, and while some of its operations are still there.
-        order: of the operations that it has passed to the relay.
-        has_passed_queue: those were admitted for its tenant already, because the frame is not forwarded.
-        has_prepared_updates: it has written documents of which the relay knows nothing.
+        position: The number of operations that preceded the frame in its stream.
+        left: The number of operations whose results have not been sent.
+        working: The number of operations without a result, counting each key of a GetMany or PutMany.
+        pays_for_bytes: Whether its responses and documents count against the tenant's byte rate.
+        queue: The queue that the frame has entered, if any.
+        waiting: The frame's entry in the queue, while some of its operations are still there.
+        order: The key order of the operations that were passed to the relay.
+        has_passed_queue: Whether relayed operations have already been admitted for the tenant, which is the
+            case unless the frame is forwarded.
+        has_prepared_updates: Whether the frame has written documents that the relay knows nothing about.
     """
 
     __slots__ = (
@@ -98,15 +100,18 @@ class Frame(Batch):
         self.has_passed_queue = not raw.forward
         self._devices: DeviceRouter | None = None
         self._owner = owner
-        self._rows = 0  # of the operations that have started
+        self._rows = 0  # items in the operations that have started
         self._pieces: list[tuple[Piece, int]] = []  # each with the number of operations after it
 
     def sequence_at(self, at: int, given: int) -> int:
-        """The sequence for the result of its operation with this index. Only a session must give one."""
+        """Returns the sequence number for the result of the operation at index `at`.
+
+        Only a session must supply sequence numbers. Without one, the default is the position in the stream.
+        """
         return given if given or self.session else self.position + at + 1
 
     def run(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
-        """Starts all operations of the frame, or its next piece."""
+        """Starts all operations of the frame, or its next chunk."""
         context = self._owner.context
         rows, has_features = len(ops), False
         for op in ops:
@@ -121,7 +126,7 @@ class Frame(Batch):
         if self._rows > limits.FRAME_OPERATIONS_MAX:
             self.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._rows))
             return
-        # The rows that a node forwards are independent calls, so they may be refused as a whole.
+        # The items that a node forwards are independent calls, so they may be refused as a whole.
         if self.has_columns and not self.caller.has_node_secret:
             self._take_apart(data, ops)
         self.working += rows
@@ -137,7 +142,7 @@ class Frame(Batch):
         self._owner.executor.run(self, data, ops)
 
     def relay(self, operations: Sequence[bytes]) -> None:
-        """Passes them to the relay instead, which counts them itself."""
+        """Passes counted operations to the relay, which takes over counting them."""
         self.working -= len(operations)
         self._owner.context.hold(self.tenant, -len(operations), 0)
         self._owner.relay(self, operations)
@@ -150,7 +155,10 @@ class Frame(Batch):
             self.queue.rates.charge(0, size_bytes, 0, self._owner.context.now())
 
     def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
-        """Divides a PutMany whose rows have different fates: its refusal would let later writes overtake."""
+        """Splits each PutMany that spans shards or is not fully permitted into single items.
+
+        Refusing it as a whole would let later writes overtake it.
+        """
         context, namespace = self._owner.context, self.namespace
         known, skip = context.routing.map, context.key_offset(namespace)
         for at, op in reversed(list(enumerate(ops))):
@@ -163,12 +171,12 @@ class Frame(Batch):
                     ops[at : at + 1] = decode_each(rows, self.units)
 
     def _rows_of(self, data: bytes) -> list[bytes]:
-        """Makes an operation of each row of a valid PutMany."""
+        """Makes an operation of each item of a valid PutMany."""
         operation = pb.Operation.FromString(data)
         sequences = operation.put_many.sequences
         columns = {field.name: values for field, values in operation.put_many.ListFields()}
         self.left += len(sequences) - 1
-        if self.spans and operation.sequence in self.spans:  # they continue with the first row
+        if self.spans and operation.sequence in self.spans:  # the spans continue with the first item
             self.spans[sequences[0]] = self.spans.pop(operation.sequence)
         return [
             pb.Operation(
@@ -179,7 +187,7 @@ class Frame(Batch):
         ]
 
     def mark_sent(self, operations: int) -> None:
-        """Counts results that have been sent, and ends pieces by that number."""
+        """Counts results that have been sent, and ends the chunks that this number completes."""
         self.left -= operations
         if not self.left:
             self._devices = None  # it refers to this frame
@@ -187,7 +195,7 @@ class Frame(Batch):
             self.queue.end(self._pieces.pop(0)[0])
 
     def abandon(self) -> None:
-        """The client has gone."""
+        """Drops the queued operations and ends all chunks, because the client has gone."""
         if self.waiting is not None:
             self.waiting.drop()
             self.waiting = None
@@ -209,7 +217,10 @@ class Frame(Batch):
         return decode(data, self.units), len(data)
 
     def divide(self, data: bytes, keys_max: float, bytes_max: float, /) -> Sequence[bytes]:
-        """Whole columns could use up many seconds of a limit at once."""
+        """Splits a large PutMany or shortens a large GetMany, or returns () if there is no need.
+
+        Undivided, such an operation could use up many seconds of a rate limit at once.
+        """
         op = decode(data, self.units) if self.queue.rates.buckets else None
         if not isinstance(op, Op) or op.many is None:
             return ()
@@ -219,7 +230,7 @@ class Frame(Batch):
             return ()
         if op.kind == PUT_MANY:
             return self._rows_of(data)
-        operation = pb.Operation.FromString(data)  # its client asks again for the rows that the answer lacks
+        operation = pb.Operation.FromString(data)  # the client asks again for the keys that are left out
         del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
         return [operation.SerializeToString()]
 
@@ -261,7 +272,7 @@ class Frame(Batch):
             self._owner.has_left_queue(self)
 
     def record_failures(self, reply: Reply) -> None:
-        """Learns which writes have failed. Call it while operations are `waiting`."""
+        """Records which writes have failed. Call this while operations are `waiting`."""
         outcome = reply.outcome
         if isinstance(outcome, HoldfastError | list):
             outcomes = outcome if isinstance(outcome, list) else [outcome] * len(reply.ops)
@@ -279,13 +290,13 @@ class _FailedWrites:
         self._has_range = False
 
     def add(self, op: Op, problem: HoldfastError) -> None:
-        if op.kind and not op.level:  # no kind: it was refused without being decoded
+        if op.kind and not op.level:  # without a kind, it was refused before being decoded
             self.latest = problem.under(Outcome.REFUSED)
             self._by_key.update(dict.fromkeys(op.keys(), self.latest))
             self._has_range |= op.range is not None
 
     def before(self, op: Op) -> HoldfastError | None:
-        """The failure of a write that this operation must not overtake."""
+        """Returns the error of a failed write that this operation must not overtake, or None."""
         if op.level:
             return None
         keys = op.keys()
@@ -294,7 +305,7 @@ class _FailedWrites:
 
 
 def note_reply(context: NodeContext, reply: Reply, now: float) -> None:
-    """Once all of a reply to a frame is encoded: ends its spans, and lists it if it was slow."""
+    """Ends the spans of a fully encoded reply, and adds it to the slow log if it was slow."""
     if reply.at < len(reply.ops):
         return
     frame, trace_id = reply.batch, 0

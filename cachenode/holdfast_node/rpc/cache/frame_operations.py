@@ -1,8 +1,7 @@
-"""Reads one operation of a frame that the node forwards, as unary.py reads a request.
+"""Parses one operation of a frame that the node forwards, as unary.py parses a request.
 
-Text fields become bytes here. The gateway validates everything else.
-
-Pure: no clock, network, files. Raises nothing but HoldfastError.
+Text fields become bytes here, and the gateway validates everything else. These functions are pure, and raise
+only HoldfastError.
 """
 
 from __future__ import annotations
@@ -28,7 +27,12 @@ _TXN_PARTS_MAX: Final = limits.TXN_COMPARES_MAX + limits.TXN_OPERATIONS_MAX
 
 
 class Parsed(Struct):
-    """An operation without text fields. keys: empty for a range. is_changed: it differs from its bytes."""
+    """An operation whose text fields have been converted to bytes.
+
+    Attributes:
+        keys: The keys that the operation touches, or nothing for a range.
+        is_changed: Whether the operation differs from the bytes that it was parsed from.
+    """
 
     operation: pb.Operation
     access: Access
@@ -38,7 +42,7 @@ class Parsed(Struct):
 
 
 def message_of(data: bytes) -> pb.Operation:
-    """Raises INVALID."""
+    """Parses an Operation message, or raises INVALID."""
     try:
         return parse(pb.Operation, data)
     except WireError as problem:

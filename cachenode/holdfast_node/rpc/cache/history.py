@@ -31,7 +31,7 @@ TIMEOUT_S = 5.0
 
 
 class HistoryCalls:
-    """The handler of the method."""
+    """Serves Cache.History."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context = context
@@ -39,7 +39,7 @@ class HistoryCalls:
         self._one_at_a_time = asyncio.Lock()  # each search holds a list of all events
 
     async def history(self, request: pb.HistoryRequest, call: Call) -> Any:
-        """Waits out a reshape or an election, as the gateway does."""
+        """Returns a key's history, retrying through a reshape or an election as the gateway does."""
         attempts = retry.Attempts(POLICY, call.began, call.deadline, is_write=False)
         while True:
             try:

@@ -54,12 +54,12 @@ def _begin(call: Call, written_key: bytes) -> int:
 
 @lru_cache(maxsize=256)
 def _session_of(user: str, device: str) -> bytes:
-    """The session of all of a caller's writes with idempotency keys."""
+    """Returns the session that all of a caller's writes with idempotency keys share."""
     return IDEMPOTENT + _hasher(f"{user}/{device}".encode()).digest()
 
 
 def _first_key(operation: pb.Operation) -> bytes:
-    """Of a transaction it is the lowest, and of a range its prefix or start."""
+    """Returns the lowest key that a transaction writes, or the prefix or start of a deleted range."""
     if operation.HasField("txn"):
         steps = (*operation.txn.then, *operation.txn.otherwise)
         return min((step.key for step in steps if not step.HasField("get")), default=b"")

@@ -40,7 +40,7 @@ _IN_RUNS: Final = (Access.PUT, Access.INCREMENT)
 
 
 class Progress:
-    """When an operation has last succeeded, among turns that are linked by waiting for each other."""
+    """Tracks the latest success among turns that are linked by waiting for each other."""
 
     __slots__ = ("_at", "_merged_into")
 
@@ -57,14 +57,14 @@ class Progress:
         return root
 
     def latest(self) -> float:
-        """In monotonic seconds."""
+        """Returns the time of the latest success, in monotonic seconds."""
         return self._root()._at
 
     def record(self, now: float) -> None:
         self._root()._at = now
 
     def merge(self, other: Progress) -> Progress:
-        """Makes the two one, and returns that."""
+        """Merges two trackers, and returns the combined one."""
         root, other_root = self._root(), other._root()
         if other_root is not root:
             other_root._merged_into = root
@@ -76,10 +76,12 @@ class Turn(Generic[T]):
     """Operations that may run together.
 
     Attributes:
-        run: orders them, if they are writes of one key.
-        blockers: how many earlier turns have not ended. followers: the turns that wait for this one.
-        waiting: its operations, until it begins. unfinished: how many have not ended.
-        progress: shared with the turns for which it waits.
+        run: Keeps the operations in order if they are writes of one key.
+        blockers: The number of earlier turns that have not ended.
+        followers: The turns that wait for this one.
+        waiting: The turn's operations, until it begins.
+        unfinished: The number of its operations that have not ended.
+        progress: The progress tracker, shared with the turns that this one waits for.
     """
 
     __slots__ = ("access", "blockers", "followers", "keys", "progress", "run", "unfinished", "waiting")
@@ -103,15 +105,16 @@ class KeyOrder(Generic[T]):
     """The unfinished operations of a stream or of a frame.
 
     Attributes:
-        size: the keys of all its turns. A turn whose operations have given up stays until it has begun.
+        size: The number of keys in all turns. A turn whose operations have given up counts until it has
+            begun.
     """
 
     __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "size")
 
     def __init__(self, ready: deque[T]) -> None:
-        """ready: receives the operations whose turn begins after they have waited."""
+        """Starts empty. Operations that had to wait are appended to `ready` when their turn begins."""
         self._ready = ready
-        self._last: dict[Hashable, Turn[T]] = {}  # of each key, if it is later than `_last_range`
+        self._last: dict[Hashable, Turn[T]] = {}  # each key's last turn, if later than `_last_range`
         self._last_range: Turn[T] | None = None
         self._refusals: dict[Hashable, HoldfastError] = {}  # by key
         self._range_refusal: HoldfastError | None = None
@@ -148,7 +151,10 @@ class KeyOrder(Generic[T]):
         return turn
 
     def refuse_writes(self, turn: Turn[T], refusal: HoldfastError) -> None:
-        """No further write of its keys may be attempted. It lasts, so this is for the order of one frame."""
+        """Refuses all further writes to the turn's keys.
+
+        The refusal is permanent, so use this only on the order of a single frame.
+        """
         self._refusals.update(dict.fromkeys(turn.keys, refusal))
         if turn.access is Access.WRITE_RANGE:
             self.refuse_all_writes(refusal)
@@ -156,16 +162,16 @@ class KeyOrder(Generic[T]):
             turn.run.refusal = refusal
 
     def refuse_all_writes(self, refusal: HoldfastError) -> None:
-        """No further write may start."""
+        """Refuses all further writes."""
         self._range_refusal = refusal
 
     def refusal_of(self, turn: Turn[T]) -> HoldfastError | None:
-        """Why the writes of a turn must not start."""
+        """Returns the error that keeps the turn's writes from starting, or None."""
         keys = self._refusals if turn.access is Access.WRITE_RANGE else turn.keys
         return next((self._refusals[key] for key in keys if key in self._refusals), self._range_refusal)
 
     def end(self, operation: T, turn: Turn[T]) -> None:
-        """An operation has ended, perhaps without having started."""
+        """Records that an operation has ended, perhaps without having started."""
         turn.waiting.pop(operation, None)
         turn.unfinished -= 1
         ended = [] if turn.unfinished or turn.blockers else [turn]
@@ -173,7 +179,10 @@ class KeyOrder(Generic[T]):
             ended += self._remove(ended.pop())
 
     def _remove(self, turn: Turn[T]) -> list[Turn[T]]:
-        """Lets the followers begin. Returns those whose operations have all ended while they waited."""
+        """Removes a turn and lets its followers begin.
+
+        Returns the followers whose operations all ended while they were waiting.
+        """
         self.size -= len(turn.keys) or 1
         for key in turn.keys:
             if self._last.get(key) is turn:

@@ -1,13 +1,13 @@
-"""Starts the rows of a unary GetMany or PutMany, and collects what becomes of each.
+"""Starts the items of a unary GetMany or PutMany, and collects the outcome of each.
 
-A row is an operation like that of a Get or Put. So it shares batches with other calls, has its permissions
-checked and keeps its identity through retries. Older nodes serve it too.
+An item is the same operation as in a Get or Put. It therefore shares batches with other calls, has its
+permissions checked and keeps its identity through retries. Older nodes can serve it too.
 
 Invariants:
-- The node admits all rows of a call or none. They count as in flight while they wait here, and so does the
+- The node admits all items of a call or none. They count as in flight while they wait here, and so does the
   memory of their results.
-- The rows of all calls together take about PASS_S of one pass of the event loop.
-- A GetMany keeps at most MANY_RESULTS_BYTES_MAX. Rows are left out from the end, in whichever order the
+- The items of all calls together take about PASS_S of one pass of the event loop.
+- A GetMany keeps at most MANY_RESULTS_BYTES_MAX. Items are left out from the end, in whichever order the
   results arrive.
 """
 
@@ -39,22 +39,25 @@ from holdfast_node.shard.origin import Origin
 PASS_S: Final = 0.005
 SHARED_PASS_PARTS: Final = 10
 STEP_ROWS: Final = 64
-"""After this many rows, the next call has its turn."""
+"""The number of items that a call starts before the next call has its turn."""
 WAVE_ROWS_MIN: Final = 16
 WAVE_ROWS_MAX: Final = 256
-"""Gets start in waves of about as many rows as the response still has room for, judged by the earlier ones.
+"""The largest number of gets that start in one wave.
 
-A get cannot be recalled. Without waves, another node would send 1000 large values for a response that holds
-one.
+A wave has about as many gets as still fit into the response, judging by the earlier results. A get cannot be
+recalled, so without waves another node would send 1000 large values for a response that holds one.
 """
 WAVE_S_MAX: Final = 0.05
 """After this long the next wave starts anyway, so that a silent shard does not hold up the others."""
 ROW_BYTES: Final = 512
-"""The counted memory of a row without its value, and the size to which its error is cut."""
+"""The memory counted for an item without its value, and the size to which its error is cut."""
 
 
 class Success(NamedTuple):
-    """Of one row. It is encoded: a parsed result would keep the whole response of its node in memory."""
+    """The successful result of one item.
+
+    The result is kept encoded, because a parsed one would keep its node's whole response in memory.
+    """
 
     origin: Origin
     result: bytes
@@ -71,7 +74,7 @@ _NOT_STARTED: Final = error(Reason.DEADLINE, "the deadline has passed before the
 
 
 class Runner:
-    """What the calls of a node share."""
+    """Runs the GetMany and PutMany calls of a node."""
 
     def __init__(self, context: NodeContext, gateway: Gateway) -> None:
         self.context = context
@@ -95,7 +98,10 @@ class Runner:
         _Run(self, tenant, rows, call, answer, done).start(size_bytes)
 
     def pacer_of(self, tenant: Tenant) -> Pacer:
-        """While a node is shared, each namespace has a pacer of its own, with shorter passes."""
+        """Returns the pacer for a tenant.
+
+        While the node is shared, each namespace has its own pacer, with shorter passes.
+        """
         if not tenant.is_shared:
             return self._pacer
         if tenant.name not in self._shared_pacers:
@@ -104,7 +110,10 @@ class Runner:
         return self._shared_pacers[tenant.name]
 
     def fill(self, response: Any, found: Sequence[Found], first_sequence: int = 0) -> Any:
-        """Fills a GetManyResponse or PutManyResponse. first_sequence: of the caller's request id, or 0."""
+        """Fills a GetManyResponse or PutManyResponse.
+
+        `first_sequence` is the sequence in the caller's request id, or 0 if there is none.
+        """
         for at, row in enumerate(found):
             result = response.results.add()
             if isinstance(row, Success):
@@ -155,8 +164,8 @@ class _Run:
         self._done = done
         self._found: list[Found] = [_NOT_STARTED] * rows.total
         self._under_way: dict[int, Request] = {}
-        self._next = 0  # the first row that has not been started
-        self._end = rows.total  # the first row that is left out
+        self._next = 0  # the first item that has not been started
+        self._end = rows.total  # the first item that is left out
         self._wave_end = WAVE_ROWS_MIN if rows.keys else rows.total
         self._own_bytes = self._results_bytes = 0  # both count as in flight
         self._timer: asyncio.TimerHandle | None = None
@@ -169,7 +178,10 @@ class _Run:
         self._call.on_end(self._close)
 
     def _close(self) -> None:
-        """Releases everything. Rows that were started may still take effect. Idempotent."""
+        """Releases everything that the call holds.
+
+        Items that have started may still take effect. This method is idempotent.
+        """
         if self._is_closed:
             return
         self._is_closed = True

@@ -20,7 +20,7 @@ class OwnWrites:
         self._is_complete &= self._token.raise_to(entry)
 
     def are_covered_by(self, token: Token, start: bytes, end: bytes) -> bool:
-        """Whether a read of the positions [start, end) with this token sees all of the writes."""
+        """Returns whether a read of the positions [start, end) with this token sees all the writes."""
         relevant = [
             entry._replace(start=max(start, entry.start), end=min(end, entry.end))
             for entry in self._token.overlapping(start, end)

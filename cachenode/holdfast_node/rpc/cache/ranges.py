@@ -28,12 +28,15 @@ from holdfast_node.shard.origin import Origin
 
 SCAN_STEPS_MAX: Final = 64
 DELETE_STEPS_MAX: Final = 16
-"""For a page, if the caller can continue from `next`. Each is a commit, and all must fit into one attempt."""
+"""The most steps in one page of a delete, if the caller can continue from `next`.
+
+Each step is a commit, and all of them must fit into one attempt.
+"""
 SCAN_TIME_SHARE: Final = 0.25
 """After this share of its time, a scan answers with an empty page."""
 
 Finished = Callable[[Answered | HoldfastError, list[Origin]], None]
-"""Takes the result for the caller, and the origins of the earlier parts."""
+"""A callback that receives the result for the caller, and the origins of the earlier parts."""
 
 
 class _Walk:
@@ -110,7 +113,10 @@ class DeleteWalk(_Walk):
         self._step()
 
     def _step(self, shard: KeyRange | None = None) -> None:
-        """shard: the range of the next one, if another node has named it."""
+        """Submits the delete for the next shard.
+
+        `shard` is that shard's range, if another node has named it.
+        """
         entry = self._context.routing.map.at(self._asked.namespace, self._left.start)
         shard = shard or (entry and entry.range)
         self._part = part = self._left.intersect(shard) if shard else self._left
@@ -147,7 +153,7 @@ class DeleteWalk(_Walk):
             self._step()
 
     def _finish(self, following: bytes | None) -> None:
-        """following: the field `next`; None: no key is left."""
+        """Completes the page. `following` becomes the field `next`, and is None if no key is left."""
         self._total.more, self._total.next = following is not None, following or b""
         self._done(Answered(self._earlier[-1], self._total), self._earlier[:-1])
 
@@ -159,7 +165,7 @@ class DeleteWalk(_Walk):
                 return
             problem = _reshaped()
         elif problem.reason is Reason.SEQUENCE_REUSED and not is_below_mark(problem.reason, problem.message):
-            if self._earlier:  # of an earlier attempt, or a merge has brought the record of an earlier part
+            if self._earlier:  # by an earlier attempt, or by an earlier part whose shard has merged
                 self.is_uncounted = True
                 self._finish(self._part.start)
                 return

@@ -58,27 +58,40 @@ log = logging.getLogger(__name__)
 
 METHOD: Final = "holdfast.v1.Cache/Stream"
 STEP_OPERATIONS, OPERATION_BYTES = 128, 256
-"""After this many operations, other work has its turn. A large one counts once for each of so many bytes."""
+"""After STEP_OPERATIONS operations, other work has its turn.
+
+A large operation counts once more for every OPERATION_BYTES.
+"""
 SHARED_STEP_OPERATIONS: Final = 16
-"""The same while several namespaces are active. It takes about as long as a piece of a tenant's queue."""
+"""The operations per step while several namespaces are active.
+
+Such a step takes about as long as a chunk of a tenant's queue.
+"""
 UNCHECKED_RESULT_BYTES: Final = limits.KIB
-"""A larger result of a read needs room, in its stream and in the node."""
+"""The size above which a read's result must fit the capacity of its stream and of the node."""
 UNSENT_BYTES_MAX: Final = 4 * limits.MIB
 RESULT_BYTES: Final = 512
 """The memory of an unsent result besides its content."""
 ORDERED_KEYS_MAX: Final = 8192
-"""For `KeyOrder.size` of a stream without a session."""
+"""The `KeyOrder.size` at which a stream without a session is no longer read."""
 KEYS_AN_OPERATION: Final = 8
-"""So many keys of a transaction count as one further operation in flight."""
+"""The number of keys in a transaction that count as one more operation in flight."""
 PARSED_BYTES_MAX: Final = limits.KIB
-"""A larger operation is not kept parsed while it waits."""
+"""The size above which a waiting operation is not kept in parsed form."""
 AT_DEVICES_MAX: Final = 2 * admission.SLOW_MAX
-"""Further device operations without a session wait here, because the queue of Devices would shed them."""
+"""The most device operations that a stream without a session has at Devices at once.
+
+Further operations wait here, because the queue of Devices would shed them.
+"""
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
 
 class Relays:
-    """What the streams of a node share. pacer_of: bounds the time that they take in a pass of the loop."""
+    """The state that the relays of all streams share.
+
+    Attributes:
+        pacer_of: Returns the pacer that bounds a tenant's time in one pass of the event loop.
+    """
 
     devices: DeviceOperations  # set before the node serves
 
@@ -107,13 +120,15 @@ class Operation(Call):
     """One operation, as the call that the gateway expects. It ends when its result has been sent.
 
     Attributes:
-        parsed: None while a large one waits: parsed, it could take 35 times the memory that it counts for.
-        request: while the gateway has it.
-        origin, result: where its result is from, and that encoded `Result`, which is never empty.
-        passed: encoded answers without results, for the tokens of the shards that a range has passed.
-        unsent_bytes: the memory of its result; 0: it has none.
-        expected_bytes: the size of a result that was dropped.
-        weight: what its keys count for, until it has a result.
+        parsed: The parsed operation, or None while a large one waits, because in parsed form it could take 35
+            times the memory that is counted for it.
+        request: The gateway's request, while the gateway has the operation.
+        origin: Where the result came from.
+        result: The encoded `Result`. It is never empty once the operation has one.
+        passed: Encoded answers without results, which carry the tokens of the shards that a range has passed.
+        unsent_bytes: The memory used by the result, or 0 if there is no result yet.
+        expected_bytes: The size of a result that was dropped.
+        weight: How many extra operations its keys count for, until it has a result.
     """
 
     __slots__ = (
@@ -123,7 +138,7 @@ class Operation(Call):
     origin: Origin
 
     def __init__(self, relay: Relay, of: _RelayedFrame, data: bytes, at: int) -> None:
-        """at: its position in its frame."""
+        """Wraps the encoded operation at index `at` of its frame."""
         frame = of.frame
         super().__init__(frame.caller, frame.began, frame.deadline - frame.began)
         self.is_admitted = frame.has_passed_queue
@@ -154,12 +169,15 @@ class Relay:
     """The forwarded frames of one stream."""
 
     def __init__(self, relays: Relays, call: Call, add_result: Callable[[Operation], None]) -> None:
-        """call: of the stream. add_result: queues an operation whose result can be sent."""
+        """Creates the relay for the stream of `call`.
+
+        `add_result` queues an operation whose result can be sent.
+        """
         self.call = call
         self._relays = relays
         self._context = relays.context
         self._add_result = add_result
-        self._frames: deque[_RelayedFrame] = deque()  # those with unread operations
+        self._frames: deque[_RelayedFrame] = deque()  # frames with unread operations
         self._may_start: deque[Operation] = deque()
         self._order = KeyOrder(self._may_start)  # of the frames without a session
         self._own_writes = OwnWrites()
@@ -169,12 +187,15 @@ class Relay:
         self._ready_bytes = 0
         self._at_devices: set[Operation] = set()
         self._before_devices: deque[Operation] = deque()
-        self._room_made_at = -math.inf  # for waiting operations, by the client's reading or by Devices
+        self._room_made_at = -math.inf  # when the client's reading, or Devices, last freed capacity
         self._expected_bytes = 0  # of the reads that have started again
 
     @property
     def is_full(self) -> bool:
-        """Whether the stream must wait with its next frame. If that ends, a response follows."""
+        """Whether the stream must wait before reading its next frame.
+
+        A response always follows the end of this state.
+        """
         return self._is_backed_up or self._order.size >= ORDERED_KEYS_MAX
 
     @property
@@ -184,7 +205,7 @@ class Relay:
     # ---- operations in ----
 
     def start(self, frame: Frame, operations: Sequence[bytes], *, wants_text: bool = False) -> None:
-        """Takes operations of an admitted frame. They are ordered behind those that it has passed before."""
+        """Accepts operations of an admitted frame, and orders them after its earlier operations."""
         self._count(frame, len(operations))
         if frame.order is None:
             frame.order = KeyOrder(self._may_start) if frame.session else self._order
@@ -270,7 +291,7 @@ class Relay:
         self._relays.waiting.add(operation)
 
     def expire(self, operation: Operation) -> None:
-        """Ends a waiting operation at its deadline, unless it has moved up meanwhile."""
+        """Fails a waiting operation at its deadline, unless progress ahead of it has moved that."""
         self._restart_timeout(operation)
         if operation.deadline > self._context.now():
             self._relays.waiting.add(operation)
@@ -295,7 +316,7 @@ class Relay:
             operation.began = operation.waits_since = moved_at
 
     def _start(self, operation: Operation) -> None:
-        """Its turn has begun."""
+        """Starts an operation whose turn has begun."""
         if operation.result:
             return
         frame, turn = operation.of.frame, operation.turn
@@ -340,7 +361,7 @@ class Relay:
         return replace(parsed, is_changed=True)
 
     def _leave_queue(self, operation: Operation) -> None:
-        """From here on the gateway counts it."""
+        """Stops counting the operation as waiting, because the gateway counts it from here on."""
         if not operation.has_started:
             operation.has_started = True
             self._count(operation.of.frame, -1)
@@ -348,7 +369,7 @@ class Relay:
             self._expected_bytes += operation.expected_bytes
 
     def _start_again_later(self, operation: Operation, size_bytes: int) -> None:
-        """For a read whose result the stream has no room for. It keeps its turn."""
+        """Requeues a read whose result the stream has no capacity for. The read keeps its turn."""
         self._expected_bytes -= operation.expected_bytes
         operation.has_started, operation.expected_bytes = False, size_bytes
         operation.request, operation.passed = None, b""
@@ -445,7 +466,10 @@ class Relay:
                 self._room_made_at = now
 
     def _time_of_progress(self) -> float:
-        """The present time. It ends overdue operations first, or progress after a pause would revive them."""
+        """Expires overdue operations and returns the current time.
+
+        They must expire first, or progress after a pause would revive them.
+        """
         self._relays.waiting.expire_now()
         return self._context.now()
 
@@ -522,7 +546,7 @@ class Relay:
         return fields, answered
 
     def release(self) -> None:
-        """The last response has been sent."""
+        """Ends the operations of the last response, once it has been sent."""
         sent, self._sending = self._sending, []
         for operation in sent:
             del self._unsent[operation]

@@ -1,8 +1,8 @@
 """The service holdfast.v1.Cache: a stream of operations, and a unary method for each operation.
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
-another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
-the calls that go from shard to shard.
+another one, and this module builds the response. many.py runs the items of GetMany and PutMany, and ranges.py
+runs the calls that go from shard to shard.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Shape = Callable[[Any], Any]
 
 
 class CacheService:
-    """Handlers of Cache."""
+    """The handlers of the Cache service."""
 
     def __init__(self, context: NodeContext, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context = context
@@ -55,7 +55,7 @@ class CacheService:
         self._relays = Relays(context, gateway, self._rows.pacer_of)
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the methods for the ports to serve."""
         quick: dict[str, QuickHandler] = {
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
@@ -91,18 +91,21 @@ class CacheService:
             traffic.direct_streams -= is_direct
 
     def follow_consumers(self, stored: tuple[tuple[str, bytes], ...]) -> None:
-        """Takes over `NodeContext.stored`. Call it also when the feature level may have risen."""
+        """Updates `NodeContext.stored` and notifies the streams.
+
+        Also call this when the feature level may have risen.
+        """
         if (news := (stored, self._context.feature_level)) != self._news:
             self._context.stored, self._news = stored, news
             self.tell_stored()
 
     def tell_stored(self) -> None:
-        """See `tell_stored` of a stream."""
+        """Tells each stream's client which prefixes consumers store, if that has changed."""
         for stream in self._streams:
             stream.tell_stored()
 
     def say_goodbye(self) -> None:
-        """See `say_goodbye` of a stream."""
+        """Asks the clients of all streams to reconnect."""
         for stream in self._streams:
             stream.say_goodbye()
 
@@ -167,7 +170,10 @@ class CacheService:
         found: Answered | HoldfastError,
         earlier: Sequence[Origin] = (),
     ) -> None:
-        """earlier: of the shards that the call has passed."""
+        """Builds the response or error of a unary call, and passes it to `done`.
+
+        `earlier` holds the origins of the shards that the call has already passed.
+        """
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
             done(problem if shape is _scan else _status_of_write(request, call, problem))
@@ -221,7 +227,10 @@ class CacheService:
 
 
 def _failure_of(found: list[many.Found]) -> HoldfastError | None:
-    """The error of a call in which no row has an answer: that of the row with the most doubtful outcome."""
+    """Returns the error of a call in which no item has an answer, or else None.
+
+    The item with the most doubtful outcome provides the error.
+    """
     rows = [row for row in found if isinstance(row, HoldfastError) and row.reason != Reason.CONDITION_FAILED]
     if len(rows) < len(found):
         return None
@@ -238,7 +247,7 @@ def _failure_of(found: list[many.Found]) -> HoldfastError | None:
 
 
 def _of_all_attempts(problem: HoldfastError, call: Call) -> HoldfastError:
-    """The error of a write, with an outcome that covers the earlier attempts of a gRPC client."""
+    """Returns a write's error with an outcome that covers the gRPC client's earlier attempts."""
     return problem.under(Outcome.UNKNOWN) if call.is_repeated and problem.reason not in _SURE else problem
 
 
@@ -247,15 +256,15 @@ def _is_write(method: Method) -> bool:
 
 
 def _may_repeat(request: Any) -> bool:
-    """Whether the node would accept the write if the gRPC client retried it by itself."""
+    """Returns whether the node would accept the write if the gRPC client retried it automatically."""
     if isinstance(request, pb.PutManyRequest):
         return not unary.repeat_problem_of_rows(request)
     return request.HasField("request_id") or not unary.repeat_problem(unary.asked(request).operation)
 
 
 def _status_of_write(request: Any, call: Call, problem: HoldfastError) -> StatusError:
-    """Allows for the attempts that a gRPC client makes by itself."""
-    # Of a retry that is refused, the caller would see that refusal instead of this error.
+    """Converts a write's error to a status, allowing for a gRPC client's automatic retries."""
+    # If the retry were refused, the caller would see that refusal instead of this error.
     may_repeat = bool(call.idempotency_key) or _may_repeat(request)
     return errors.status_of(_of_all_attempts(problem, call), errors.code_of(problem), may_repeat=may_repeat)
 

@@ -14,7 +14,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked
 
 PAUSE_S: Final = 0.025
-"""Before something that was not ready is asked again."""
+"""The minimum pause before retrying a request to something that was not ready."""
 
 
 async def ask_patiently(
@@ -24,9 +24,10 @@ async def ask_patiently(
     call: Call,
     before_retry: Callable[[], Awaitable[object]],
 ) -> Answered:
-    """Waits for a shard that is busy, or has not learned of a setting yet. Raises HoldfastError.
+    """Sends a request to a shard, retrying while it is busy or has not learned of a setting yet.
 
-    before_retry: raises if the setting is gone, so that waiting cannot help.
+    `before_retry` should raise if the setting is gone, since waiting cannot help then. Failures are raised as
+    HoldfastError.
     """
     while True:
         step = Step(call, call.caller.cleared(asked.namespace, call.clearance), context.now())

@@ -54,7 +54,7 @@ def key_of(name: pb.Key) -> tuple[str, bytes]:
 
 
 def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
-    """A write, under the request id that the caller chose, if any."""
+    """Wraps a write, with the request id that the caller chose, if any."""
     if not request.HasField("request_id"):
         return Asked(namespace, operation)
     name: pb.RequestId = request.request_id
@@ -66,7 +66,7 @@ def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
 def check_request_id(
     session: bytes, sequence: int, not_after_ms: int, answered_below: int, rows: int = 1
 ) -> None:
-    """Raises INVALID. rows: how many sequences it stands for."""
+    """Validates a request id that stands for `rows` consecutive sequences, or raises INVALID."""
     if len(session) != limits.SESSION_ID_BYTES:
         found = len(session)
         raise messages.invalid(
@@ -98,9 +98,10 @@ def fill_value(part: Any, request: Any, field: str) -> None:
 
 
 def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
-    """The token of a SESSION read; empty for other levels.
+    """Returns the encoded token of a SESSION read, or empty bytes for other levels.
 
-    Without a token the read becomes linearizable. One that names only its cluster says that nothing was seen.
+    Without a token, the read becomes linearizable. A token that names only its cluster says that nothing was
+    seen.
     """
     if part.level != types.LEVEL_SESSION:
         return b""
@@ -112,9 +113,10 @@ def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
 
 
 def get_of(data: bytes) -> tuple[Asked, bool, bytes]:
-    """What an encoded GetRequest asks for, whether it wants text, and its key. Raises HoldfastError.
+    """Parses a GetRequest into its options, whether it wants text, and its key.
 
-    Most requests differ only in their keys, so what the bytes around the key mean is cached.
+    Most requests differ only in their keys, so the meaning of the bytes around the key is cached. Raises
+    HoldfastError for an invalid request.
     """
     if len(data) >= _GET_BYTES_MIN:
         # The field `key`: tag, size, [tag, size, namespace], tag, size, key.
@@ -131,7 +133,10 @@ def get_of(data: bytes) -> tuple[Asked, bool, bytes]:
 
 @lru_cache(maxsize=1024)
 def _around_key(before: bytes, after: bytes) -> tuple[Asked, bool, bytes] | None:
-    """Parses the request with another key of the same size. None: these bytes do not enclose its key."""
+    """Parses the request with a placeholder key of the same size.
+
+    Returns None if these bytes do not enclose the request's key.
+    """
     key_tag, key_size = before[-2:]
     if before[0] != _FIRST_TAG or key_tag not in (_KEY_TAG, _KEY_TEXT_TAG):
         return None
@@ -158,7 +163,7 @@ def _put(request: pb.PutRequest) -> Asked:
 
 
 def _delete(request: pb.DeleteRequest) -> Asked:
-    """Of one key, or of a range."""
+    """Converts a request to delete one key or a range."""
     operation = pb.Operation(delete=request.delete)
     given = convert.range_texts(request)
     for name in given:
@@ -212,7 +217,7 @@ def _txn(request: pb.TxnRequest) -> Asked:
 
 
 def plain_txn(txn: pb.TxnText) -> pb.Txn:
-    """The transaction with keys and values as bytes. Raises INVALID."""
+    """Converts a text transaction to one with keys and values as bytes, or raises INVALID."""
     plain = pb.Txn()
     for at, compare in enumerate(txn.compares):
         added = plain.compares.add(key=_text_key(compare, f"txn_text.compares[{at}]"))
@@ -262,17 +267,17 @@ _READERS: dict[type, Callable[[Any], Asked]] = {
 
 
 def asked(request: Any) -> Asked:
-    """What a write or a scan of holdfast.v1.Cache asks for. Raises HoldfastError."""
+    """Converts a write or scan request of holdfast.v1.Cache for the gateway, or raises HoldfastError."""
     return _READERS[type(request)](request)
 
 
 class Rows(NamedTuple):
-    """What a GetMany or PutMany asks for.
+    """The items of a GetMany or PutMany.
 
     Attributes:
-        size_bytes: of the request.
-        asked: of the row with this number. Raises HoldfastError.
-        keys: of a GetMany. A PutMany has them in its operations.
+        size_bytes: The size of the request.
+        asked: Returns the request for the item at an index, or raises HoldfastError.
+        keys: The keys of a GetMany. A PutMany has its keys in its operations.
     """
 
     namespace: str
@@ -283,7 +288,7 @@ class Rows(NamedTuple):
 
 
 def rows_of_get(request: pb.GetManyRequest) -> Rows:
-    """Raises HoldfastError for a fault of the call as a whole."""
+    """Returns the items of a GetMany, or raises HoldfastError if the call as a whole is invalid."""
     if request.keys and request.keys_text:
         raise messages.invalid("keys_text", "excludes keys")
     total, namespace = len(request.keys or request.keys_text), request.namespace or DEFAULT_NAMESPACE
@@ -297,7 +302,7 @@ def rows_of_get(request: pb.GetManyRequest) -> Rows:
 
 
 def rows_of_put(request: pb.PutManyRequest) -> Rows:
-    """Raises HoldfastError for what is wrong with the call as a whole."""
+    """Returns the items of a PutMany, or raises HoldfastError if the call as a whole is invalid."""
     total, namespace = len(request.rows), request.namespace or DEFAULT_NAMESPACE
     size_bytes = _checked_size(request, "rows", total)
     if request.HasField("request_id"):
@@ -337,7 +342,7 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
 
 
 def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
-    """As `repeat_problem`. None even if the call has a request id."""
+    """Returns an error if a PutMany has a conditional put but no request id, so a retry is unsafe."""
     if request.HasField("request_id"):
         return None
     row = next((row for row in request.rows if has_condition(row.put)), None)
@@ -345,14 +350,14 @@ def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
 
 
 def has_condition(put: pb.Put) -> bool:
-    """Whether the put depends on the state of its key."""
+    """Returns whether the put depends on the state of its key."""
     return put.HasField("if_revision") or put.if_absent or put.if_present
 
 
 def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
-    """Why a write without a request id may not be taken when a gRPC client retries it by itself.
+    """Returns the error that refuses a gRPC client's automatic retry of a write without a request id.
 
-    None: a second effect is the same as one.
+    Returns None if applying the operation twice has the same effect as applying it once.
     """
     kind = operation.WhichOneof("kind")
     part: Any = getattr(operation, kind or "get")
@@ -371,7 +376,7 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
 
 
 def as_given(problem: HoldfastError, request: Any) -> HoldfastError:
-    """The same refusal, with the field named as the caller gave it instead of as the operation has it."""
+    """Returns the error with its field named as in the caller's request, not as in the operation."""
     field, message = problem.field, problem.message
     if problem.reason is not Reason.INVALID or not field:
         return problem

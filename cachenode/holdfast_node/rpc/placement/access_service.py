@@ -35,7 +35,10 @@ from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
 WAIT_MS_MAX: Final = 1000
-"""So a caller that has lost its permission is answered for no longer than on any other call."""
+"""The longest that ListRevocations waits for a new version.
+
+A caller that has lost its permission is thus served for no longer than on any other call.
+"""
 _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "EnableAccess": Change.enable,
     "DisableAccess": Change.disable,
@@ -74,7 +77,7 @@ class AccessWriter:
         self._nodes = nodes
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
-        """Returns the version that has the rows. Raises HoldfastError."""
+        """Commits the rows and returns the table version that has them, or raises HoldfastError."""
         level = max(map(_level_of, rows, rows.values()), default=ACCESS_LEVEL)
         if leading.state.level < level:
             message = f"this needs feature level {level}: run `holdfast cluster upgrade --finalize`"
@@ -85,7 +88,10 @@ class AccessWriter:
         return version + bool(rows)
 
     def check_nodes(self, *, need_tls: bool) -> None:
-        """Raises HoldfastError if a node would miss a change that all must obey, or takes plaintext."""
+        """Checks that every node is up, so that none misses a change that all must obey.
+
+        With `need_tls`, it also checks that no node accepts plaintext. Raises HoldfastError if a check fails.
+        """
         for node in self._nodes():
             if not node.is_up:
                 raise error(Reason.CONDITION_FAILED, f"node {node.id} is down: start it, or remove it")
@@ -97,7 +103,10 @@ class AccessWriter:
                 raise error(Reason.CONDITION_FAILED, message)
 
     def check_unused(self, revoked: Revoked, hosts: Collection[str] = ()) -> None:
-        """Raises HoldfastError if a member would be shut out, or may. hosts: of the certificate."""
+        """Raises HoldfastError if the revocation would or might lock out a member.
+
+        `hosts` are the hosts that the revoked certificate names.
+        """
         nodes = self._nodes()
         if users := [node for node in nodes if revoked.find(node.keys)]:
             key = revoked.find(users[0].keys)
@@ -118,14 +127,14 @@ class AccessWriter:
 
 
 class AccessService:
-    """Handlers of Access."""
+    """The handlers of the Access service."""
 
     def __init__(self, context: NodeContext, writer: AccessWriter) -> None:
         self._context = context
         self._writer = writer
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the methods for the ports to serve."""
         acts: dict[str, Act] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
         acts["ListRevocations"] = _revocations
@@ -135,7 +144,11 @@ class AccessService:
         return methods_of(pb, "Access", handlers | {"WhoAmI": self._who_am_i})
 
     async def _revoked_keys(self, by_leader: Handler, request: Any, call: Call) -> Any:
-        """For a namespace: what this node itself refuses, without the names, which may be other tenants'."""
+        """Serves ListRevocations, from the local table if the request names a namespace.
+
+        That response has the keys that this node itself refuses, but not their names, which may belong to
+        other tenants.
+        """
         if not request.namespace:
             return await by_leader(request, call)
         gate, known = self._context.gate, request.known_version
@@ -185,7 +198,10 @@ class AccessService:
 
 
 async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
-    """On the node that sees the caller's certificate. So an administrator always remains."""
+    """Refuses to revoke the caller's own certificate, so that an administrator always remains.
+
+    This runs on the node that sees the certificate.
+    """
     revocation = changes.revocation_of(request)
     revocation.revoked_ms = system.wall_ms()
     if Revoked([revocation]).find(call.caller.keys) and not call.caller.has_node_secret:

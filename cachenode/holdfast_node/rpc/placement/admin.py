@@ -43,7 +43,7 @@ from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
 CONFIRM_TIMEOUT_S = 1.0
-"""For a new node to answer at its address."""
+"""How long a new node has to answer at its address."""
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
 PLANS_DEFAULT = 100
 PLANS_MAX = 1000
@@ -52,7 +52,7 @@ BY_ADMIN = "requested by an administrator"
 
 
 class PlacementAdmin:
-    """Handlers of these methods."""
+    """The Placement handlers for plans, nodes, namespaces and the planner."""
 
     def __init__(
         self, context: NodeContext, core: NodeCore, leader: LeaderCalls, forwarder: Forwarder
@@ -64,7 +64,7 @@ class PlacementAdmin:
         self._replacing = asyncio.Lock()
 
     def handlers(self) -> dict[str, Handler]:
-        """The handlers by method name."""
+        """Returns the handlers by method name."""
         acts: dict[str, Act] = {
             "SplitShard": self._informed(self._reshape),
             "MergeShards": self._informed(self._reshape),
@@ -87,9 +87,10 @@ class PlacementAdmin:
         return handlers | {"ListNamespaces": self._list_namespaces}
 
     def _informed(self, act: Act) -> Act:
-        """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead.
+        """Wraps a handler so that it waits briefly for the first reports of a new cluster or shard.
 
-        A split in the middle also waits for the next report of its shard, which may just have been filled.
+        Without them, nodes look dead. A split in the middle also waits for the next report of its shard,
+        which may just have been filled.
         """
 
         async def informed(leading: Leading, request: Any) -> Any:
@@ -101,7 +102,7 @@ class PlacementAdmin:
                     if not is_old and all(leading.loads.node(node).is_up for node in alive):
                         return await act(leading, request)
                 except NoQuorumError as refused:
-                    if not refused.field:  # of the placement group itself
+                    if not refused.field:  # the placement group itself has no quorum
                         raise
                 await asyncio.sleep(REPORT_WAIT_S)
                 if (later := await self._leader.confirmed(leading.call)) is None:
@@ -161,7 +162,10 @@ class PlacementAdmin:
     # ---- nodes -----------------------------------------------------------------------------------------
 
     async def kept_nodes(self, request: Any, call: Call) -> dict[int, pb.Node]:
-        """What the placement group stores about every node, by id. Empty if its leader cannot be reached."""
+        """Returns what the placement group stores about each node, by id.
+
+        The result is empty if the placement leader cannot be reached.
+        """
 
         async def kept(leading: Leading, _: Any) -> pb.ListNodesResponse:
             return pb.ListNodesResponse(
@@ -173,7 +177,10 @@ class PlacementAdmin:
         return {node.id: node for node in nodes if node.weight or node.incarnation or node.expected}
 
     async def _join_in_turn(self, leading: Leading, request: Any) -> Any:
-        """Two empty nodes must not each count on the node that the other one replaces."""
+        """Serves JoinCluster, one call at a time for joins that must keep majorities.
+
+        Otherwise two empty nodes could each count on the node that the other one replaces.
+        """
         is_reached = await self._is_reached(leading.state, request)  # a silent address must not hold the turn
         if not request.keeps_majorities:
             return await self._join(leading, request, is_reached=is_reached)
@@ -184,7 +191,7 @@ class PlacementAdmin:
             return await self._join(leading, request, is_reached=is_reached)
 
     async def _is_reached(self, state: PlacementState, request: pb.JoinClusterRequest) -> bool:
-        """Whether a node that would replace another one answers at that node's address."""
+        """Returns whether a node that would replace another one answers at that node's address."""
         there = _replaced_by(state, request)
         if there is None or not request.confirms_address or self._is_running(there):
             return False
@@ -196,7 +203,7 @@ class PlacementAdmin:
         return True
 
     def _is_running(self, node: Node) -> bool:
-        """Whether it is up at the address that the placement group has stored."""
+        """Returns whether the node is up at the address that the placement group has stored."""
         context = self._context
         is_up = node.id == context.node or self._core.driver.is_connected(node.id)
         return is_up and context.address_of(node.id) == node.address
@@ -317,7 +324,11 @@ class PlacementAdmin:
     # ---- namespaces ------------------------------------------------------------------------------------
 
     async def _list_namespaces(self, request: Any, call: Call) -> Any:
-        """Locks and rate limits ask it whether their namespace evicts, so it needs no leader."""
+        """Lists the visible namespaces, from this node's copy if the placement leader is unavailable.
+
+        It must work without a leader, because locks and rate limits call it to learn whether their namespace
+        evicts.
+        """
         grants = call.caller.grants("Placement/ListNamespaces")
 
         async def stored(leading: Leading, _: Any) -> pb.ListNamespacesResponse:
@@ -373,7 +384,10 @@ class PlacementAdmin:
         )
 
     async def _gets_leaders(self, leading: Leading, namespace: str) -> bool:
-        """Waits briefly for them. A cache that is used before that takes the new shards for down."""
+        """Waits briefly until all shards of a new namespace have leaders, and returns whether they do.
+
+        A cache that is used before then treats the new shards as down.
+        """
         now, groups = self._context.now, {shard.group for shard in leading.state.row(namespace)}
         until = now() + min(REPORT_WAITS * REPORT_WAIT_S, (leading.call.deadline - now()) / 2)
         while not (has_all := groups <= leading.controller.loads().shards.keys()) and now() < until:  # noqa: ASYNC110 - reports wake nobody
@@ -460,13 +474,16 @@ class PlacementAdmin:
 
 
 def _decides_eviction(command: commands.SetNamespace) -> bool:
-    """Whether it sets something by which shards evict keys or refuse to grow."""
+    """Returns whether the command changes a setting by which shards evict keys or refuse to grow."""
     has_size_limit = not {"bytes", "keys"}.isdisjoint(command.limits or ())
     return has_size_limit or command.eviction is not None or command.budget_bytes is not None
 
 
 def _middle_age_s(leading: Leading, request: Any) -> float:
-    """Of the report by which the request would split, with some time for its way here. 0: it needs none."""
+    """Returns the age of the report by which the request would split, or 0 if it needs none.
+
+    The age includes an allowance for the report's time in transit.
+    """
     if not (isinstance(request, pb.SplitShardRequest) and request.middle):
         return 0.0
     if (load := leading.loads.shards.get(request.group)) is None:
@@ -475,7 +492,7 @@ def _middle_age_s(leading: Leading, request: Any) -> float:
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:
-    """A node as stored by the placement group, with the statistics of its report if that is recent."""
+    """Describes a node as the placement group stores it, with the stats of its report if that is recent."""
     state, load = leading.state, leading.loads.node(number)
     loads = leading.loads.current_shards()
     held = [group for group in state.groups_on(number) if group in state.shards]
@@ -495,12 +512,15 @@ def node_message(leading: Leading, number: int) -> pb.Node:
 
 
 def new_home() -> int:
-    """For `Namespace.home`."""
+    """Returns a random, nonzero value for `Namespace.home`."""
     return 1 + int.from_bytes(system.random_bytes(4)) % (2**32 - 1)
 
 
 def check_not_restoring(leading: Leading, name: str) -> None:
-    """A change could drop keys that the restore has loaded."""
+    """Raises CONDITION_FAILED if the namespace is being restored.
+
+    A change could drop keys that the restore has loaded.
+    """
     restore = leading.state.access.get(RESTORE)
     if restore is not None and name in restore.namespaces:
         message = f"namespace {name} is being restored: wait, or run `holdfast backup restore --abort`"
@@ -508,7 +528,10 @@ def check_not_restoring(leading: Leading, name: str) -> None:
 
 
 def _rights_notes(leading: Leading, name: str) -> list[str]:
-    """Permissions outlive a namespace, so that it can be restored or recreated. Its owner may change."""
+    """Returns a warning if roles still have permissions on an earlier namespace of this name.
+
+    Permissions outlive a namespace, so that it can be restored or recreated, but its owner may change.
+    """
     roles = leading.state.access.each(ROLE)
     names = sorted(role.name for role in roles if any(right.namespace == name for right in role.rights))
     if not names or not leading.call.caller.grants("Placement/CreateNamespace").is_admin:
@@ -522,7 +545,7 @@ def _rights_notes(leading: Leading, name: str) -> list[str]:
 
 
 def _replaced_by(state: PlacementState, request: pb.JoinClusterRequest) -> Node | None:
-    """The member whose place a node with a new data directory would take."""
+    """Returns the member that a node with a new data directory would replace, or None."""
     there = state.at_address(request.address)
     is_known = any(node.incarnation == request.incarnation for node in state.nodes.values())
     return None if there is None or there.expected or is_known else there
@@ -531,7 +554,8 @@ def _replaced_by(state: PlacementState, request: pb.JoinClusterRequest) -> Node 
 def check_majorities(state: PlacementState, request: pb.JoinClusterRequest, up: set[int]) -> None:
     """Raises HoldfastError if a group has no majority without the node that would be replaced.
 
-    Only nodes that are up count: one that is down may be lost, while this disk is only not mounted.
+    Only nodes that are up count, because a node that is down may be lost for good, whereas this node's disk
+    may merely be unmounted.
     """
     there = _replaced_by(state, request)
     if there is None:

@@ -20,16 +20,20 @@ from holdfast_node.rpc.placement.leader import Leading
 
 POLL_S: Final = 0.025
 MARGIN_MAX_S: Final = 0.5
-"""The error needs time to reach the caller: a node that starts a thousand shards is busy."""
+"""The most time that is reserved before the deadline for the error to reach the caller.
+
+A node that is starting a thousand shards is busy.
+"""
 NAMED_MAX: Final = 8
 
 
 async def confirm_settings(
     leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "retry the call"
 ) -> list[str]:
-    """Waits until shortly before the deadline. Raises HoldfastError with an unknown outcome.
+    """Waits until all shards of the namespace have confirmed its settings.
 
-    Returns a warning if the namespace must not evict, and an unfinished upgrade leaves that in doubt.
+    Raises HoldfastError with an unknown outcome if they have not done so shortly before the deadline. Returns
+    a warning if the namespace must not evict, and an unfinished upgrade leaves that in doubt.
     """
     state, epoch = leading.state, leading.state.epoch
     has_epochs = state.level >= EVICTION_LEVEL  # a shard may confirm before it learns of a later level

@@ -1,7 +1,4 @@
-"""Converts between the types of placement and protobuf, and refuses invalid requests.
-
-Pure: no clock, network, files.
-"""
+"""Pure functions that convert between placement types and protobuf, and refuse invalid requests."""
 
 from __future__ import annotations
 
@@ -69,7 +66,7 @@ def take_text(request: Any) -> None:
 def shape_asked(
     desk: AdminPlanner, request: pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
 ) -> Shape:
-    """The plan that a request describes, before it is proposed. Raises HoldfastError."""
+    """Returns the shape of the plan that a request describes, or raises HoldfastError."""
     if isinstance(request, pb.SplitShardRequest):
         shape = _split_asked(desk, request)
     elif isinstance(request, pb.MergeShardsRequest):
@@ -103,7 +100,7 @@ def _split_asked(desk: AdminPlanner, request: pb.SplitShardRequest) -> Shape | R
 
 
 def plan_message(content: Content, plan: Plan, progress: str = "") -> pb.Plan:
-    """A plan for people and programs."""
+    """Converts a plan to its protobuf message."""
     return pb.Plan(
         id=plan.id,
         kind=pb.Plan.Kind.ValueType(plan.kind),
@@ -135,7 +132,7 @@ def _shard(
 
 
 def wish_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Proposal:
-    """Something a policy would do."""
+    """Converts a policy's proposal to its protobuf message."""
     message = pb.Proposal(
         policy=pb.Planning.Policy.ValueType(proposal.policy),
         transfer_group=proposal.transfer_group,
@@ -152,14 +149,14 @@ def wish_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Propos
 
 
 def node_fields(node: Node) -> dict[str, Any]:
-    """What the placement group keeps of a node, as fields of pb.Node."""
+    """Returns what the placement group stores about a node, as fields of pb.Node."""
     fields = node._asdict() | {"labels": dict(node.labels)}
     fields["replaced"] = fields.pop("gone")
     return fields
 
 
 def address_of(request: pb.AddNodeRequest | pb.JoinClusterRequest) -> str:
-    """Where a node is to be reached. Raises HoldfastError."""
+    """Returns the node address in the request, or raises INVALID if it is malformed."""
     try:
         check_grpc_address("address", request.address)
     except ConfigError as problem:
@@ -168,7 +165,10 @@ def address_of(request: pb.AddNodeRequest | pb.JoinClusterRequest) -> str:
 
 
 def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
-    """Until when a node is to be cordoned; None: as it is. Raises HoldfastError."""
+    """Returns when the requested cordon ends, 0 to lift it, or None for no change.
+
+    Raises INVALID if the cordon is too long.
+    """
     if not request.HasField("cordon_ms"):
         return None
     if request.cordon_ms > CORDON_MS_MAX:
@@ -180,7 +180,7 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 
 
 def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
-    """The namespace that somebody asks for, in a cluster at this feature level. Raises HoldfastError."""
+    """Converts a requested namespace for a cluster at this feature level, or raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
     usual = Namespace(message.name)
@@ -210,7 +210,10 @@ def _limits_set(message: types_pb2.NamespaceLimits, field: str) -> dict[str, int
 
 
 def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
-    """The limits that a request sets, and 0 for those that it removes. Raises HoldfastError."""
+    """Returns the limits that a request sets, with 0 for those that it removes.
+
+    Returns None if it changes no limit, and raises HoldfastError if it is invalid.
+    """
     changes = _limits_set(request.limits, "limits")
     for name in request.drop_limits:
         if name not in Limits._fields:
@@ -221,7 +224,10 @@ def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
 
 
 def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
-    """The policy as it is stored: '' for CLOCK; None: no change. Raises HoldfastError."""
+    """Returns the stored name of an eviction policy ('' for CLOCK), or None for no change.
+
+    Raises INVALID for an unknown name.
+    """
     if name in POLICIES:
         return name
     if name not in ("", "clock", "default"):
@@ -232,13 +238,16 @@ def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
 
 
 def leases_asked(request: pb.SetNamespaceRequest, level: int) -> bool | None:
-    """None: no change. Below their feature level there are no leases to switch off."""
+    """Returns the requested setting for leases, or None for no change.
+
+    Below their feature level, there are no leases to switch off.
+    """
     is_asked = request.HasField("leases") and (request.leases or level >= LEASES_LEVEL)
     return request.leases if is_asked else None
 
 
 def eviction_asked(number: int, field: str) -> Eviction | None:
-    """What a full shard is to do; None: as usual. Raises HoldfastError."""
+    """Returns the requested eviction mode, or None if it is unset. Raises INVALID for an unknown mode."""
     try:
         return Eviction(number) if number else None
     except ValueError:
@@ -248,7 +257,7 @@ def eviction_asked(number: int, field: str) -> Eviction | None:
 def namespace_message(
     namespace: Namespace, shards: Sequence[ShardRow], loads: Mapping[int, ShardLoad]
 ) -> pb.Namespace:
-    """A namespace with what its shards hold, by the latest reports of their leaders."""
+    """Converts a namespace to its message, with sizes from the latest reports of its shards' leaders."""
     known = [loads[shard.group] for shard in shards if shard.group in loads]
     is_measured = all(load.memory_bytes or not load.keys for load in known)
     return write(
@@ -271,7 +280,7 @@ def _consumer_message(consumer: Consumer, shard_count: int, loads: Sequence[Shar
 
 
 def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
-    """What happens to a namespace that holds more than its limits allow."""
+    """Returns notes that explain what happens to a namespace that exceeds its limits."""
     then = (
         "keys are evicted until it fits"
         if namespace.eviction.evicts
@@ -286,13 +295,13 @@ def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
 
 
 def budget_notes(namespace: pb.Namespace, asked_budget: int) -> list[str]:
-    """Says so if the budget that was asked for has no effect."""
+    """Returns a note if the requested budget has no effect."""
     is_replaced = asked_budget and namespace.limits.bytes
     return ["The budget of a shard has no effect while there is a limit on bytes"] if is_replaced else []
 
 
 def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[pb.Namespace]:
-    """The namespaces by one node's copy of the metadata, which has no sizes."""
+    """Lists the namespaces from one node's copy of the metadata, which has no sizes."""
     found = []
     for name, space in sorted(spaces.items()):
         row = shards.overlapping(name, KeyRange(b"", b""))
@@ -307,12 +316,12 @@ def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[
 
 
 def planning_message(planning: Planning) -> pb.Planning:
-    """What the planner goes by."""
+    """Converts the planner's settings to their protobuf message."""
     return write(pb.Planning, planning)
 
 
 def policies(numbers: Iterable[int], field: str) -> tuple[PlannerRule, ...]:
-    """Policies by their numbers. Raises HoldfastError."""
+    """Converts policy numbers to planner rules, or raises INVALID for an unknown number."""
     try:
         return tuple(PlannerRule(number) for number in numbers)
     except ValueError:
@@ -321,12 +330,15 @@ def policies(numbers: Iterable[int], field: str) -> tuple[PlannerRule, ...]:
 
 
 def limits_asked(message: pb.Planning) -> Planning:
-    """Limits to be set; 0: as they are."""
+    """Returns the planner limits that a request sets. A value of 0 leaves a limit unchanged."""
     return Planning(frozenset(), *(getattr(message, name) for name in LIMITS))
 
 
 def first_shards(request: pb.CreateNamespaceRequest) -> int | None:
-    """How many shards a new namespace begins with; None: one for each node. Raises HoldfastError."""
+    """Returns how many shards a new namespace starts with, or None for one per node.
+
+    Raises HoldfastError if the request is invalid.
+    """
     if request.shard_per_node:
         if request.shards or request.cuts or not request.namespace.hashed:
             raise messages.invalid("shard_per_node", "needs a hashed namespace, without shards and cuts")

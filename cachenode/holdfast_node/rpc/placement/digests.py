@@ -21,22 +21,31 @@ from holdfast_node.shard.planned_freezes import Frozen
 from holdfast_node.shard.shard import Shard
 
 SLICE_S = 0.002
-"""While a caller waits for the digest. A pause is as long, so half of the loop's time is free."""
+"""The length of a work slice while a caller is waiting for the digest.
+
+Pauses are equally long, so half of the loop's time stays free.
+"""
 BACKGROUND_REST_FACTOR = 9
-"""If no caller waits: the usual short slices, and pauses this many times as long."""
+"""The ratio of pauses to work if no caller is waiting. Slices then have their usual short length."""
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0
 """A client of release 0.1 that retries its request within this time is waiting for digests."""
 POLLED_LAG_MAX = 1000
-"""An old digest is not worth more: with it come the statistics of its index, which would look like a lag."""
+"""The most log entries by which a polled digest may be behind its replica.
+
+An older digest comes with the stats of its index, which would look like replication lag.
+"""
 
 
 class DigestComputer:
     """Computes one digest at a time."""
 
     def __init__(self, has_room: Callable[[], bool], *, background: bool = False) -> None:
-        """has_room: whether the node can afford the old pages that frozen states keep."""
+        """Sets the pace of the computation.
+
+        `has_room` returns whether the node can afford the old pages that frozen states keep.
+        """
         self._has_room = has_room
         if background:
             self._slices = Slices(system.monotonic, rest_factor=BACKGROUND_REST_FACTOR)
@@ -47,7 +56,10 @@ class DigestComputer:
     async def compute(
         self, image: Image | PlacementImage, is_wanted: Callable[[], bool] = lambda: True
     ) -> str:
-        """The digest of a frozen state, which is then released. Empty: it is unwanted, or has no room."""
+        """Computes the digest of a frozen state, and then releases the state.
+
+        Returns an empty string if the digest is no longer wanted or memory runs short.
+        """
         try:
             async with self._one_at_a_time:
                 steps = takewhile(lambda _: is_wanted() and self._has_room(), image.digest_steps())
@@ -58,7 +70,7 @@ class DigestComputer:
     async def add(self, shards: Sequence[tuple[pb.ReplicaStatus, Shard]], at: Mapping[int, int]) -> None:
         """Adds to each status the digest of its shard and the index of the digest.
 
-        at: the wanted index by group. All states are frozen before the first digest is computed.
+        `at` maps each group to the wanted index. All states are frozen before the first digest is computed.
         """
         deadline = asyncio.get_running_loop().time() + INDEX_WAIT_S
         freezes = [_freeze(shard, at.get(shard.entry.group, 0), deadline) for _, shard in shards]
@@ -117,9 +129,9 @@ class PolledDigests:
         self._task: asyncio.Task[None] | None = None
 
     def add(self, found: Sequence[tuple[pb.ReplicaStatus, Callable[[], Image | PlacementImage]]]) -> None:
-        """Adds the digests that are ready, and computes missing ones if the client polls.
+        """Adds the digests that are ready, and computes missing ones if the client is polling.
 
-        found: each replica's status, and what freezes its state.
+        `found` pairs each replica's status with a function that freezes its state.
         """
         now = system.monotonic()
         is_polling = now - self._asked_at < POLL_S

@@ -49,9 +49,9 @@ TIMEOUT_S = 10.0
 """How long a forwarded call may take if its caller has set no deadline."""
 CONFIRMED_WITHIN_S = 1.0
 _READS = ("Get", "List", "Explain", "Status")
-"""How the names of methods begin that change nothing."""
+"""The name prefixes of methods that change nothing."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
-"""They store names, labels or prefixes that other users can list."""
+"""The methods that store names, labels or prefixes that other users can list."""
 ELECTION_S = 2.0
 """How long a call waits for the placement group to elect a leader."""
 CHECK_EVERY_S = 1.5
@@ -80,7 +80,10 @@ class LeaderCalls:
         self._forwarder = forwarder
 
     def handler(self, act: Act, if_unknown: Callable[[], Any] | None = None) -> Handler:
-        """The handler of a method. if_unknown: answers here if the leader's version lacks the method."""
+        """Returns a handler that runs `act` on the placement leader.
+
+        `if_unknown` answers locally if the leader's version lacks the method.
+        """
 
         async def handle(message: Any, call: Call) -> Any:
             placement_convert.take_text(message)
@@ -96,10 +99,10 @@ class LeaderCalls:
         return handle
 
     async def at_leader(self, act: Act, message: Any, call: Call, *, waits: bool = True) -> Any:
-        """Acts here if this node leads. Otherwise forwards the call to the leader, or to another member.
+        """Runs `act` here if this node leads, or else forwards the call to the leader or another member.
 
-        A node that does not answer may have carried out the call, so only calls that may be retried are
-        sent to the next node. waits: for an election; otherwise each node is asked once.
+        A node that does not answer may have carried out the call, so only calls that may be retried are sent
+        to the next node. With `waits`, the call waits for an election; otherwise each node is asked once.
         """
         controller = self._core.controller
         if call.is_forwarded or (controller is not None and controller.leads):
@@ -162,9 +165,9 @@ class LeaderCalls:
             task.cancel()
 
     async def if_led(self, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
-        """As `at_leader`, for a read that this node can also answer by itself. None: it has to.
+        """Runs a read on the leader, or returns None if this node must answer it by itself.
 
-        within_s: for all attempts, which then do not wait for an election.
+        `within_s` limits the time for all attempts, which then do not wait for an election.
         """
         if not (call.is_forwarded or within_s or self._reaches_majority()):
             return None
@@ -198,7 +201,7 @@ class LeaderCalls:
     async def confirmed(self, call: Call) -> Leading | None:
         """Returns the leader's state once a majority has confirmed this node as leader.
 
-        None: another node leads. Raises NO_QUORUM if no majority answers.
+        Returns None if this node does not lead, and raises NO_QUORUM if no majority answers.
         """
         controller = self._core.controller
         if controller is None or not controller.leads:
@@ -217,7 +220,7 @@ class LeaderCalls:
         return leading
 
     def _leader(self) -> int | None:
-        """The last known leader of the placement group."""
+        """Returns the last known leader of the placement group."""
         replica = self._core.placement
         if replica is None:
             return None
@@ -244,7 +247,7 @@ class LeaderCalls:
             raise error(Reason.NO_QUORUM, self.why_no_leader(), field=wire.MAJORITY_METADATA)
 
     def why_no_leader(self) -> str:
-        """For a caller that the placement leader has not answered."""
+        """Returns a message that explains why the placement leader has not answered."""
         members, missing = ids(sorted(self._core.addresses.placement)), self._unconnected()
         if self._reaches_majority() or not missing:
             return (
@@ -257,7 +260,7 @@ class LeaderCalls:
         )
 
     def _addresses(self) -> list[str]:
-        """The last known leader, then the other members of the placement group."""
+        """Returns the addresses of the last known leader and then of the group's other members."""
         context = self._context
         leader = self._leader()
         known = [n for n in (leader, *self._core.addresses.placement) if n and n not in context.unreachable]

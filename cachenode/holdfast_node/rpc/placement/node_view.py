@@ -6,9 +6,12 @@ from typing import NamedTuple
 
 
 class NodeView(NamedTuple):
-    """Another node, or this one. program_level None: they have not been connected.
+    """This node's view of another node, or of itself.
 
-    keys: of the certificate that it has last shown, and of its CAs.
+    Attributes:
+        program_level: The highest feature level that the node's program knows, or None if the two nodes have
+            not been connected.
+        keys: The keys of the certificate that the node last presented, and of its CAs.
     """
 
     id: int

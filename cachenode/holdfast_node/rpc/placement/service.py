@@ -50,7 +50,7 @@ _ROLES = {
 
 
 class Cluster(Protocol):
-    """What the service needs of the node. Implemented in node_stats.py."""
+    """The parts of a node that the Placement service needs, implemented in node_stats.py."""
 
     def nodes(self) -> Sequence[NodeView]: ...
     def problems(self) -> Sequence[str]: ...
@@ -67,7 +67,7 @@ class Cluster(Protocol):
 
 
 class PlacementService:
-    """Handlers of Placement."""
+    """The handlers of the Placement service."""
 
     def __init__(self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
         self._context = context
@@ -90,7 +90,7 @@ class PlacementService:
         return sum(shard.state.pinned_bytes for shard in shards) <= PINNED_SHARE * memory.limit_bytes
 
     def methods(self) -> list[Method]:
-        """What the ports serve. Features add their rules with rpc/guards.py."""
+        """Returns the methods for the ports to serve. Features add their rules through rpc/guards.py."""
         own: dict[str, Handler] = {
             "GetMap": self.get_map,
             "WatchMap": self.watch_map,
@@ -116,14 +116,14 @@ class PlacementService:
         )
 
     async def init_cluster(self, _: pb.InitClusterRequest, _call: Call) -> None:
-        """Only an empty node serves it: process/waiting.py."""
+        """Refuses the call, because only an empty node serves it (process/waiting.py)."""
         raise error(Reason.CONDITION_FAILED, f"cluster {self._context.cluster_id!r} exists already")
 
     async def list_hot_keys(self, _: pb.ListHotKeysRequest, call: Call) -> pb.ListHotKeysResponse:
         return pb.ListHotKeysResponse(keys=self._hot_keys(call)[:HOT_KEYS_MAX])
 
     def _hot_keys(self, call: Call) -> list[pb.HotKey]:
-        """The busiest first."""
+        """Returns this node's hot keys, busiest first, blanking keys that the caller may not read."""
         context, now, found = self._context, self._context.now(), []
         grants = call.caller.grants("Placement/ListHotKeys")
         for shard in context.routing.local_shards():
@@ -157,13 +157,13 @@ class PlacementService:
             self._context.gate.listeners.discard(news.set)
 
     async def list_nodes(self, request: pb.ListNodesRequest, call: Call) -> pb.ListNodesResponse:
-        """All nodes as this node sees them, with the data of the placement group if its leader answers."""
+        """Lists all nodes as this node sees them, with the placement group's data if its leader answers."""
         kept = await self.admin.kept_nodes(request, call)
         warnings = [*self._context.gate.warnings(), *(() if kept else [self.leader.why_no_leader()])]
         return pb.ListNodesResponse(nodes=self.nodes_with(kept), warnings=warnings)
 
     def nodes_with(self, kept: Mapping[int, pb.Node]) -> list[pb.Node]:
-        """New messages, by id: what the placement group stores, with what this node sees now."""
+        """Merges what the placement group stores with what this node sees, into new messages sorted by id."""
         nodes: defaultdict[int, pb.Node] = defaultdict(pb.Node)
         for node in (*kept.values(), *map(_node_message, self._cluster.nodes())):
             nodes[node.id].MergeFrom(node)
@@ -205,7 +205,10 @@ class PlacementService:
             yield
 
     def _shards_here(self, groups: Collection[int] = ()) -> Iterator[tuple[Shard, Group]]:
-        """Those of these groups, or else all. A shard that is removed meanwhile is left out."""
+        """Yields the local shards of these groups, or of all groups if none is given.
+
+        A shard that is removed in the meantime is left out.
+        """
         for shard in self._core.routing.local_shards():
             if (not groups or shard.entry.group in groups) and self._is_here(shard):
                 yield shard, self._core.driver.groups[shard.entry.group]
@@ -214,7 +217,10 @@ class PlacementService:
         return shard.entry.group in self._core.driver.groups
 
     async def replicas(self, request: pb.ListReplicasRequest) -> pb.ListReplicasResponse:
-        """The replicas on this node. Digests take long; see digests.py."""
+        """Returns the status of the replicas on this node.
+
+        Digests take a long time, as digests.py explains.
+        """
         groups = set(request.groups)
         statuses = (
             (_replica_message(shard.figures(), group), shard) for shard, group in self._shards_here(groups)
@@ -266,7 +272,7 @@ class PlacementService:
         )
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
-        """The address of a node that serves the shard, preferably of its leader. Empty if unknown."""
+        """Returns the address of the shard's leader, or else of another replica, or "" if none is known."""
         for shard in shards:
             nodes = (shard.leader, *(replica.node for replica in shard.replicas))
             return next(
@@ -331,7 +337,10 @@ def _status_message(entry: MapEntry, status: GroupStatus) -> pb.ReplicaStatus:
 
 
 def _brief(message: pb.ReplicaStatus, group: Group) -> pb.ReplicaStatus:
-    """Fills in what `for_status` promises. The range and nodes of a shard would take most of the time."""
+    """Fills in only the fields that `for_status` promises.
+
+    The range and nodes of a shard would take most of the time.
+    """
     message.shard.group, message.shard.leader = group.id, group.leader or 0
     message.role = _ROLES[Role.STOPPED if group.stopped else group.engine.role]
     message.term, message.has_quorum, message.stopped_because = group.term, group.has_quorum(), group.stopped

@@ -38,7 +38,7 @@ _AGAIN = ". Some nodes may already refuse older programs; finalize again"
 
 
 class UpgradeCalls:
-    """Handlers of these methods."""
+    """The handlers of GetUpgrade and FinalizeUpgrade."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class UpgradeCalls:
         self._finalize_once = leader.handler(self._finalize, self._refuse)
 
     def handlers(self) -> dict[str, Handler]:
-        """The handlers by method name."""
+        """Returns the handlers by method name."""
         return {
             "GetUpgrade": self._leader.handler(self._get, self._get_without_leader),
             "FinalizeUpgrade": self._finalize_at_any_leader,
@@ -70,7 +70,10 @@ class UpgradeCalls:
         raise _not_yet(self._status(None).waits_for or ["the placement leader runs an older version"])
 
     def _status(self, leading: Leading | None) -> pb.Upgrade:
-        """leading: None if the placement leader runs release 0.1.0, which knows no levels."""
+        """Describes the state of the upgrade.
+
+        `leading` is None if the placement leader runs release 0.1.0, which has no feature levels.
+        """
         active = leading.state.level if leading is not None else 0
         reports = {n: last.report for n, last in leading.controller.last_reports.items()} if leading else {}
         nodes = [
@@ -168,13 +171,13 @@ def _not_yet(obstacles: Sequence[str]) -> HoldfastError:
 
 
 def _interrupted(problem: HoldfastError) -> HoldfastError:
-    """A failure after the nodes were ordered to store the level."""
+    """Returns the error for a failure after the nodes were ordered to store the level."""
     reason = Reason.LEADERSHIP_LOST if problem.reason is Reason.NOT_LEADER else problem.reason
     return error(reason, problem.message.removesuffix(_AGAIN) + _AGAIN, outcome=Outcome.UNKNOWN)
 
 
 def _groups_behind(leading: Leading) -> list[int]:
-    """The shards of which no replica has reported the active level."""
+    """Returns the shards of which no replica has reported the active level."""
     state, reports = leading.state, leading.controller.last_reports.values()
     raised = {r.group for last in reports for r in last.report.replicas if r.level >= state.level}
     return sorted(state.shards.keys() - raised)

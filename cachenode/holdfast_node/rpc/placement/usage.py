@@ -1,7 +1,7 @@
 """GetNamespaceFigures and GetReadSample: what each node knows about the use of a namespace.
 
-The node that is asked asks the others. So a tenant needs neither the list of nodes nor a way to reach them.
-It learns only of nodes that hold or have served its namespace.
+The node that receives the call queries the others, so a tenant needs neither the list of nodes nor a way to
+reach them. A tenant learns only of nodes that hold or have served its namespace.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 
 FIGURES_S: Final = 1.2
-"""How long another node may take. The command line waits 2 s for all of them."""
+"""How long another node may take to return its stats. The command line waits 2 s for all of them."""
 SAMPLE_S: Final = 10.0
 """How long another node may take for its sample if the caller has set no deadline."""
 SAMPLE_BYTES_A_SECOND: Final = 4 * MIB
-"""What a node copies of the sample of one namespace, after a burst of one second."""
+"""The rate limit for copying one namespace's sample, with a burst of one second."""
 
 
 class UsageCalls:
@@ -43,7 +43,7 @@ class UsageCalls:
         return {"GetNamespaceFigures": self._get_figures, "GetReadSample": self._get_sample}
 
     def served(self) -> pb.ListReplicasResponse.Figures:
-        """This node's statistics of each namespace for which it has counted something."""
+        """Returns this node's stats for each namespace for which it has counted something."""
         found = {name: self._own_figures(name) for name in self._context.traffic.namespaces.by_name}
         used = {name: each for name, each in found.items() if _has_counts(each.total) or each.total.expiries}
         return pb.ListReplicasResponse.Figures(namespaces=used)
@@ -125,7 +125,7 @@ def _counts_message(counts: Counts) -> pb.NamespaceCounts:
 
 
 def sample_message(sample: ReadSample) -> pb.GetReadSampleResponse:
-    """A copy of the sample, as it is sent."""
+    """Copies the sample into a response."""
     return pb.GetReadSampleResponse(chunks=map(_chunk_message, sample.chunks), is_cut=sample.is_cut)
 
 

@@ -46,22 +46,28 @@ from holdfast_node.shard.watch_index import WatchIndex
 PROBE_S: Final = 2.0
 CATCH_UP_PROBE_S: Final = 0.1
 PROOF_S_A_PART: Final = 0.002
-"""A feed that always probes does so less often if it has many parts, which bounds its share of the CPU."""
+"""The time that each part adds to the probe interval of a feed with proofs.
+
+A feed with many parts thus probes less often, which bounds its share of the CPU.
+"""
 COLLECT_S: Final = 0.02
 """A feed with proofs lets events collect for this long, because its readers accept some staleness anyway."""
 PROBE_IDS_A_SECOND: Final = 1_000_000
-"""The id of a probe is its time."""
+"""The resolution of probe ids, each of which encodes the time of its probe."""
 SILENT_S: Final = 5.0
-"""A replica is left if it sends no event for this long, and cannot prove to be younger."""
+"""A part leaves a replica that has neither sent an event nor proved itself current for this long."""
 MAJORITY_S: Final = 1.0
-"""How long a part looks for a current snapshot. One more proof must fit into the patience of POLICY."""
+"""How long a part looks for a current snapshot. One more proof must fit into the timeout of POLICY."""
 GIVE_UP_S: Final = 15.0
 """The feed ends if a part gets nothing for this long. Another node may have better connections."""
 POLICY: Final = replace(retry.PERSISTENT, no_quorum_patience_ms=4000.0)
 RESPONSE_BYTES: Final = 128 * limits.KIB
 """While this much waits for the readers, no replica is read. The last batch in it may exceed the size."""
 REST_S: Final = 5e-6
-"""For each reader that was given events. Meanwhile they send, and the next events collect."""
+"""How long a feed rests for each reader that got events.
+
+Meanwhile the readers send them, and the next events accumulate.
+"""
 
 ServeAt = Callable[[int, Stream], Awaitable[None]]
 """Lets the node with this id serve a stream."""
@@ -83,11 +89,11 @@ class Topic(NamedTuple):
 
 
 class Stand(NamedTuple):
-    """How far the readers have the events of a part.
+    """How far the readers have received the events of a part.
 
     Attributes:
-        quiet_since: no event had a later revision.
-        token: a read with it is at least as new as these events. None: no replica has sent one.
+        quiet_since: A revision after which there has been no event.
+        token: A token that makes a read at least as new as these events, or None if no replica has sent one.
     """
 
     places: KeyRange
@@ -97,21 +103,21 @@ class Stand(NamedTuple):
 
 
 class Reader(Protocol):
-    """A call, as its feeds see it: watch.py."""
+    """A call as its feeds see it, implemented in watch.py."""
 
     keys: KeyRange
 
     def take(self, feed: Feed, events: Events) -> None:
-        """The next events of its keys."""
+        """Receives the next events for the reader's keys."""
 
     def review(self) -> None:
-        """The feed has news for those in `Feed.waiting`."""
+        """Checks the feed's progress. The feed calls this on the readers in `Feed.waiting`."""
 
     def forget(self, places: KeyRange) -> None:
-        """A new snapshot of these places follows."""
+        """Tells the reader that a new snapshot of these places follows."""
 
     def lose(self, feed: Feed, failure: Exception) -> None:
-        """The feed has ended at its `stands`."""
+        """Tells the reader that the feed has failed at its current `stands`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -119,14 +125,17 @@ class _Part:
     """The places of a prefix that one watch serves.
 
     Attributes:
-        position: None: its snapshot is incomplete, or a watch from now has not started.
-        quiet_since, token: as in Stand. heard_at, proven_at: as in Feed.
-        hints: map entries from refusals. The node's own map may not have them yet.
-        has_events: some have been passed on.
-        shard, node, link, number: its last watch. link is None if that has ended.
-        failure: why it has ended, until that is handled.
-        alive_at: when its replica was last known to be up to date, or was asked.
-        attempts, tried: the failures since it last got something, and the nodes of this round.
+        position: How far the part has come, or None if its snapshot is incomplete or a watch from now has not
+            started.
+        quiet_since, token: The values for the part's next `Stand`.
+        heard_at, proven_at: The part's own values of these attributes of `Feed`.
+        hints: Map entries from refusals, which the node's own map may not have yet.
+        has_events: Whether any events have been passed on.
+        shard, node, link, number: The part's last watch. `link` is None if that watch has ended.
+        failure: Why the watch ended, until the failure is handled.
+        alive_at: When the replica was last known to be up to date, or when the watch was started.
+        attempts: The failures since the part last received something.
+        tried: The nodes that have been tried in this round.
     """
 
     places: KeyRange
@@ -149,25 +158,27 @@ class _Part:
 
     @property
     def is_amid_snapshot(self) -> bool:
-        """Whether its watch could not be continued by another one."""
+        """Whether the part is in the middle of a snapshot, which no other watch could continue."""
         return self.position is None and self.has_events
 
     def leave(self, failure: HoldfastError | None = None) -> None:
-        """Ends its watch."""
+        """Ends the part's watch."""
         if self.link is not None:
             self.link.cancel(self.number)
         self.link, self.failure = None, failure
 
 
 class Feed:
-    """See the module docstring.
+    """Merges the watches on a prefix's shards, and delivers their events to its readers.
 
     Attributes:
-        heard_at: the readers have all that the replicas had at this time.
-        proven_at: they have every change that was acknowledged before this time.
-        waiting: readers that wait for one of the two, or for a position. The feed probes often for them.
-        or_snapshot: a part without a position begins with a snapshot, instead of from now.
-        is_partial: a part that needs a new snapshot gets one, instead of ending the feed as COMPACTED.
+        heard_at: The readers have everything that the replicas had at this time.
+        proven_at: The readers have every change that was acknowledged before this time.
+        waiting: The readers that wait for one of these two times, or for a position. The feed probes often
+            for them.
+        or_snapshot: Whether a part without a position begins with a snapshot, instead of from now.
+        is_partial: Whether a part that needs a new snapshot gets one, instead of ending the feed as
+            COMPACTED.
     """
 
     def __init__(self, context: NodeContext, serve_at: ServeAt, topic: Topic, parts: Parts) -> None:
@@ -187,7 +198,7 @@ class Feed:
         self._links: dict[int, WatchLink] = {}  # by node
         self._responses: list[pb.WatchResponse] = []  # whose events the readers have yet to get
         self._size_bytes = 0
-        self._body = b""  # of the point at `stands`
+        self._body = b""  # the cached body of the point at `stands`
         self._is_held = False
         self._held_s = 0.0
         self._probed_at = -math.inf
@@ -201,20 +212,20 @@ class Feed:
         return bool(self._readers)
 
     def add(self, reader: Reader) -> None:
-        """Its keys and its places must be among those of the feed."""
+        """Adds a reader, whose keys and places must lie within those of the feed."""
         if reader.keys not in self._readers:
             self._index.add(reader.keys, reader.keys)
         self._readers.setdefault(reader.keys, {})[reader] = None
         self.await_news(reader)
 
     def await_news(self, reader: Reader) -> None:
-        """Adds it to `waiting`."""
+        """Adds the reader to `waiting`."""
         if not self.waiting:
             self._wake.set()
         self.waiting[reader] = None
 
     def remove(self, reader: Reader) -> None:
-        """The feed ends with its last reader."""
+        """Removes a reader, and ends the feed if that was the last one."""
         self.waiting.pop(reader, None)
         del self._readers[reader.keys][reader]
         if not self._readers[reader.keys]:
@@ -224,20 +235,20 @@ class Feed:
             self.task.cancel()
 
     def hold(self, *, is_held: bool) -> None:
-        """While it is held, it gives no events. Only for a feed with one reader."""
+        """Pauses or resumes the delivery of events. Use this only on a feed with one reader."""
         if self._is_held and not is_held:
             self._wake.set()
         self._is_held = is_held
 
     def stands_in(self, places: KeyRange) -> Iterator[Stand]:
-        """Those of the parts that overlap the places."""
+        """Yields the `Stand` of each part that overlaps the places."""
         return (stand for stand in self.stands if not stand.places.intersect(places).is_empty())
 
     def parts_in(self, places: KeyRange) -> Parts:
         return [(stand.places.intersect(places), stand.position) for stand in self.stands_in(places)]
 
     def point_body(self, places: KeyRange) -> bytes:
-        """For a reader with these places."""
+        """Returns the body of the current point for a reader with these places."""
         if places != self.places and len(self.stands) > 1:
             return point.body(self.parts_in(places))
         self._body = self._body or point.body([stand[:2] for stand in self.stands])
@@ -286,7 +297,7 @@ class Feed:
         await self._wait(min([self._probe_at(), *retries]) - self._now())
 
     def _now(self) -> float:
-        """Seconds, without those in which it was held."""
+        """Returns the time in seconds, on a clock that stops while the feed is held."""
         return self._context.now() - self._held_s
 
     async def _wait(self, seconds: float) -> None:
@@ -306,7 +317,10 @@ class Feed:
         self._held_s += self._context.now() - began
 
     def _pause(self) -> None:
-        """The client has stalled: frees what the replicas queue for it. The parts continue when it reads."""
+        """Frees what the replicas have queued for a stalled client.
+
+        The parts resume when the client reads again.
+        """
         needed = {part.node for part in self._parts if part.is_amid_snapshot}
         for part in self._parts:
             if part.link is not None and not part.is_amid_snapshot:
@@ -337,7 +351,7 @@ class Feed:
                 self._wake.set()
 
     def _shard_of(self, part: _Part) -> MapEntry:
-        """The latest known shard of the part's first place."""
+        """Returns the latest known shard that contains the part's first place."""
         known = self._context.routing.map
         shard = (known.overlaid(part.hints) if part.hints else known).at(self._namespace, part.places.start)
         if shard is None:
@@ -345,7 +359,7 @@ class Feed:
         return shard
 
     def _start_watch(self, part: _Part) -> None:
-        """Raises HoldfastError."""
+        """Starts the part's watch on a replica, preferably the local one, or raises HoldfastError."""
         if not self._has_same_units():
             raise point.created_again(self._namespace)
         if not self._untried(part):
@@ -373,7 +387,7 @@ class Feed:
         return node == self._context.node or self._context.is_connected(node)
 
     def _needs_majority(self, part: _Part) -> bool:
-        """Whether to decline a snapshot that may be stale, in the hope of a better replica."""
+        """Returns whether to decline a snapshot that may be stale, in the hope of a better replica."""
         assert part.shard is not None, "its watch starts"
         has_time = part.attempts is None or self._now() < part.attempts.began + MAJORITY_S
         return has_time and self._context.cut_off_refusal(part.shard) is None
@@ -418,7 +432,11 @@ class Feed:
     # ---- failures ----
 
     def _end_if_cut_off(self) -> None:
-        """Snapshots of the replicas that it reaches are completed first: they may be the last that are up."""
+        """Ends the feed with an error if this node is cut off from one of its shards.
+
+        Snapshots from reachable replicas are completed first, because those may be the last replicas that are
+        up.
+        """
         context = self._context
         if not context.unreachable:
             return
@@ -524,7 +542,7 @@ class Feed:
         self._wake.set()
 
     def _publish(self) -> int:
-        """Gives the readers what has come. Returns how many got events."""
+        """Delivers the received events to the readers, and returns how many readers got any."""
         parts, responses, count = self._parts, self._responses, 0
         self._responses, self._size_bytes = [], 0
         self._has_room.set()
@@ -565,7 +583,10 @@ class Feed:
 
 
 def _tells_about_keys(response: pb.WatchResponse) -> bool:
-    """A start does: its replica has reached the position from which the part continues."""
+    """Returns whether the response says anything about the state of the keys.
+
+    The start of a watch does, because its replica has reached the position from which the part continues.
+    """
     return not response.HasField("cancelled") and bool(
         response.events or response.started or response.caught_up
     )

@@ -26,21 +26,31 @@ from holdfast_node.rpc.prefix.feed import Feed, Reader, ServeAt, Topic
 from holdfast_node.rpc.prefix.point import Parts
 
 FEEDS_APART: Final = 32
-"""A namespace with fewer shared feeds gets one for exactly the prefix of a call."""
+"""The number of shared feeds in a namespace below which a call gets a feed for its exact prefix."""
 CATCHING_UP_MAX: Final = 32
-"""Calls that start a feed of their own at a time. An eighth of it while watchers are short of memory."""
+"""How many calls may start a feed of their own at a time.
+
+The limit drops to an eighth while watchers are short of memory.
+"""
 CATCH_UP_S: Final = 1.0
-"""A call that needs longer no longer counts."""
+"""The time after which a call that is still catching up stops counting against the limit."""
 HEARTBEAT_S: Final = 4.0
 HEARTBEAT_SLOTS: Final = 8
-"""Calls that began at about the same time get their heartbeats together, which saves writes to sockets."""
+"""The number of groups in which calls get their heartbeats.
+
+Calls that began at about the same time get them together, which saves writes to sockets.
+"""
 WAKES_A_PASS: Final = 256
 
 Beat = Callable[[], None]
 
 
 class Feeds:
-    """See the module docstring. catch_ups: the turns of calls that need a feed of their own."""
+    """Manages a node's feeds, and the heartbeats and wake-ups of their calls.
+
+    Attributes:
+        catch_ups: The turns of the calls that need a feed of their own.
+    """
 
     def __init__(self, context: NodeContext, serve_at: ServeAt) -> None:
         self._context = context
@@ -56,7 +66,7 @@ class Feeds:
     # ---- feeds ----
 
     def own(self, topic: Topic, parts: Parts) -> Feed:
-        """A feed for one reader. It waits for `start`."""
+        """Creates a feed for one reader. It does not run until `start` is called."""
         return Feed(self._context, self._serve_at, topic, parts)
 
     def start(self, feed: Feed) -> None:
@@ -64,7 +74,7 @@ class Feeds:
         task.add_done_callback(self._tasks.discard)
 
     def find(self, topic: Topic) -> Feed | None:
-        """The shared feed for a call, if it exists."""
+        """Returns the shared feed that can serve the topic, or None."""
         feeds, places = self._shared.get(topic.subject.namespace, {}), topic.subject.places
         found = feeds.get((topic, places))
         if found is not None or len(feeds) < FEEDS_APART:
@@ -75,7 +85,11 @@ class Feeds:
         return max(fitting, key=lambda feed: len(feed.topic.subject.prefix), default=None)
 
     def open(self, topic: Topic, parts: Parts) -> Feed:
-        """The shared feed for a call, which must add itself. parts: where one of its prefix would begin."""
+        """Returns the shared feed for a topic, starting one if necessary.
+
+        The call must add itself as a reader. `parts` says where a new feed for exactly its prefix would
+        begin.
+        """
         if (found := self.find(topic)) is not None:
             return found
         feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
@@ -95,7 +109,7 @@ class Feeds:
             self.retire(feed)
 
     def retire(self, feed: Feed) -> None:
-        """No further call gets this feed. Idempotent."""
+        """Stops offering the feed to new calls. This method is idempotent."""
         namespace, key = feed.topic.subject.namespace, (feed.topic, feed.places)
         if self._shared.get(namespace, {}).get(key) is feed:
             del self._shared[namespace][key]
@@ -103,27 +117,30 @@ class Feeds:
                 del self._shared[namespace]
 
     def _shards_of(self, topic: Topic) -> KeyRange:
-        """The places of the shards that have the prefix. A call must not depend on any others."""
+        """Returns the places of the shards that hold the prefix.
+
+        A call must not depend on any other shard.
+        """
         places = topic.subject.places
         shards = self._context.routing.map.overlapping(topic.subject.namespace, places)
         return KeyRange(shards[0].range.start, shards[-1].range.end) if shards else places
 
     def _alike(self, topic: Topic, feeds: list[Feed]) -> list[Feed]:
-        """Those in the same shards that differ only in their keys."""
+        """Returns the feeds in the topic's shards that differ from it only in their keys."""
         shards, form = self._shards_of(topic), topic.of_prefix(b"")
         return [feed for feed in feeds if shards.covers(feed.places) and feed.topic.of_prefix(b"") == form]
 
     # ---- calls ----
 
     def enter(self, beat: Beat) -> None:
-        """A call has begun. beat: is called every HEARTBEAT_S, and perhaps once after `exit`."""
+        """Registers a call. `beat` runs every HEARTBEAT_S, and perhaps once more after `exit`."""
         self._calls += 1
         self._slots[-1][beat] = None
         if self._timer is None:
             self._beat_later()
 
     async def exit(self, beat: Beat) -> None:
-        """Reverses `enter`. The last call waits for the feeds to end, so that no task outlives the node."""
+        """Unregisters a call. The last call waits for the feeds to end, so that no task outlives the node."""
         self._calls -= 1
         for slot in self._slots:
             slot.pop(beat, None)

@@ -30,12 +30,12 @@ CRC_BYTES: Final = 4
 Position = tuple[int, int]
 """A group, and the last of its revisions that was sent."""
 Parts = Sequence[tuple[KeyRange, Position | None]]
-"""None: the snapshot of these places is incomplete."""
+"""Ranges of places, each with its position, or with None if its snapshot is incomplete."""
 _NOWHERE: Final = (0, 0)  # no group has this id, so older releases answer COMPACTED
 
 
 class Subject(NamedTuple):
-    """The watched keys. is_exact: only the key that equals the prefix."""
+    """The watched keys. If `is_exact` is set, only the key that equals the prefix is watched."""
 
     cluster_id: str
     incarnation: int
@@ -55,24 +55,30 @@ class Subject(NamedTuple):
 
 
 def keys_of(prefix: bytes, *, is_exact: bool) -> KeyRange:
-    """The keys that a request names."""
+    """Returns the range of keys that a request names."""
     return KeyRange(prefix, prefix + b"\0") if is_exact else KeyRange.of_prefix(prefix)
 
 
 def encode(subject: Subject, parts: Parts) -> bytes:
-    """The point of these parts, which are in order."""
+    """Encodes the point of these parts, which must be in order."""
     return sealed(head(subject) + body(parts))
 
 
 def head(subject: Subject, *, is_partial: bool = False) -> bytes:
-    """What all points of a call begin with. is_partial: the client knows the places of its keys."""
+    """Encodes the beginning that all points of a call share.
+
+    `is_partial` means that the client knows the places of its keys.
+    """
     point = _without_parts(subject)
     point.partial_snapshots = is_partial
     return point.SerializeToString()
 
 
 def body(parts: Parts) -> bytes:
-    """What follows. It is the same for all prefixes with these parts."""
+    """Encodes the positions that follow a point's head.
+
+    They are the same for all prefixes with these parts.
+    """
     groups, revisions = zip(*(found or _NOWHERE for _, found in parts), strict=True)
     cuts = [places.start for places, _ in parts[1:]]
     return PrefixPoint(cuts=cuts, groups=groups, revisions=revisions).SerializeToString()
@@ -84,7 +90,10 @@ def sealed(content: bytes) -> bytes:
 
 
 def decode(subject: Subject, data: bytes) -> Parts:
-    """The parts of a point. Raises INVALID, or COMPACTED if only a snapshot can continue from it."""
+    """Decodes a point into its parts.
+
+    Raises INVALID, or COMPACTED if only a snapshot can continue from the point.
+    """
     point, ours = _parsed(data), _without_parts(subject)
     if point.cluster_id != ours.cluster_id:
         raise _refused(f"belongs to cluster {point.cluster_id[:80]!r}, but this is {ours.cluster_id!r}")
@@ -112,17 +121,17 @@ def decode(subject: Subject, data: bytes) -> Parts:
 
 
 def is_partial(data: bytes) -> bool:
-    """As `head` was told for this point, which `decode` has accepted."""
+    """Returns whether a point that `decode` has accepted allows partial snapshots."""
     return _parsed(data).partial_snapshots
 
 
 def created_again(namespace: str) -> HoldfastError:
-    """The error of a watch whose places were computed with other units than the namespace has now."""
+    """Returns the error for a watch whose places were computed with the namespace's former units."""
     return compacted(f"namespace {namespace!r} was deleted and created again")
 
 
 def compacted(why: str) -> HoldfastError:
-    """The error of a watch that only a snapshot can continue."""
+    """Returns the error for a watch that only a snapshot can continue."""
     return error(Reason.COMPACTED, f"{why}; start with a snapshot (or_snapshot)")
 
 

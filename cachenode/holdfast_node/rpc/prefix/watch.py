@@ -44,7 +44,7 @@ from holdfast_node.rpc.prefix.feeds import Feeds
 from holdfast_node.rpc.prefix.point import Parts, Subject
 
 Rewrite = Callable[[bytes, Sequence[Events]], AsyncIterator[bytes]]
-"""Gives the messages that are sent instead of a response with this point and these events."""
+"""A function that yields the messages to send instead of a response with this point and events."""
 
 PROOF_STEP_S: Final = 0.02
 """A proof that has advanced by less is not worth a response."""
@@ -53,7 +53,7 @@ _CAUGHT_UP: Final = pb.WatchPrefixResponse(caught_up=True).SerializeToString()
 
 
 class PrefixWatch:
-    """See the module docstring. `run` raises the error that ends the call. To its feeds it is a `Reader`."""
+    """One WatchPrefix call, which its feeds see as a `Reader`. `run` raises the error that ends the call."""
 
     __slots__ = (
         "_arrived",
@@ -97,7 +97,7 @@ class PrefixWatch:
         call: Call,
         rewrite: Rewrite | None = None,
     ) -> None:
-        """Raises HoldfastError."""
+        """Validates the request and the caller's permissions, or raises HoldfastError."""
         self._context, self._feeds, self._request, self._rewrite = context, feeds, request, rewrite
         self._caller = call.caller
         self._arrived = self._proven_at = call.began
@@ -109,10 +109,10 @@ class PrefixWatch:
         if context.feature_level < PROBES_LEVEL:
             raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` explains how")
         self._choose_topic()
-        self._feed: Feed | None = None  # None: a call from now has not begun, or the call has ended
+        self._feed: Feed | None = None  # None before a watch from now begins, and after the call ends
         self._is_own = False
-        self._next: Feed | None = None  # the shared one that it is about to join
-        # By places and group of that feed: no event of this prefix had a later revision.
+        self._next: Feed | None = None  # the shared feed that the call is about to join
+        # For each range and group of that feed, a revision after which this prefix had no event.
         self._quiet: dict[tuple[KeyRange, int], int] = {}
         self._closed: list[tuple[bytes, Sequence[Events]]] = []  # responses, as for Outbox.send
         self._events: list[Events] = []  # of the open response
@@ -121,7 +121,7 @@ class PrefixWatch:
         self._seen = NOTHING_SEEN  # what its `caught_up` rests on
         self._size_bytes = 0
         self._is_due = False  # the open response must be sent
-        self._point, self._point_of = b"", list[Stand]()  # the last one as a field, and what it was made of
+        self._point, self._point_of = b"", list[Stand]()  # the cached point field, and its source
         self._end: Exception | None = None  # follows the closed responses
         self._waiter: asyncio.Future[None] | None = None
         self._outbox = Outbox(context.outboxes, call.stream, self._give_up, limits.WATCHER_QUEUE_BYTES_MAX)
@@ -151,7 +151,7 @@ class PrefixWatch:
             context.gate.listeners.discard(self._review_rights)
             self._drop()
             self._outbox.close()
-            self._end = self._waiter = None  # the first refers to this frame
+            self._end = self._waiter = None  # `_end` refers to this frame
             await self._feeds.exit(self._beat)
 
     def _wake(self) -> None:
@@ -232,7 +232,7 @@ class PrefixWatch:
     # ---- the way onto a shared feed ----
 
     def review(self) -> None:
-        """See feed.Reader."""
+        """Joins the shared feed if possible, and queues `caught_up` and proofs when they are due."""
         feed, shared = self._feed, self._next
         if shared is not None and (
             shared.heard_at >= self._began if feed is None else self._meets(feed, shared)
@@ -269,7 +269,7 @@ class PrefixWatch:
         shared.add(self)
 
     def _meets(self, own: Feed, shared: Feed) -> bool:
-        """Whether both feeds have given the same events of the prefix."""
+        """Returns whether both feeds have delivered the same events of the prefix."""
         for ours, theirs in _overlapping(own.stands, shared.stands):
             if ours.position is None or theirs.position is None or ours.position[0] != theirs.position[0]:
                 return False
@@ -299,7 +299,7 @@ class PrefixWatch:
     # ---- responses ----
 
     def take(self, feed: Feed, events: Events) -> None:
-        """See feed.Reader."""
+        """Adds events from the current feed to the open response."""
         if feed is not self._feed:
             self._quiet.clear()
             return
@@ -315,7 +315,7 @@ class PrefixWatch:
             feed.hold(is_held=self._is_own)
 
     def forget(self, places: KeyRange) -> None:
-        """See feed.Reader."""
+        """Tells the client to forget these places, because a new snapshot of them follows."""
         if self._events or self._has_caught_up:
             self._close()
         self._leave_next()
@@ -323,7 +323,10 @@ class PrefixWatch:
         self._began, self._has_caught_up = self._context.now(), False
 
     def _beat(self) -> None:
-        """An idle call sends its point from here. Waking its task would double the cost."""
+        """Sends a heartbeat with the current point.
+
+        An idle call sends it directly from here, because waking its task would double the cost.
+        """
         is_idle = self._waiter is not None and self._has_caught_up and self._rewrite is None
         if is_idle and not self._context.gate.is_in_doubt() and self._outbox.send_now(self._point_field()):
             return
@@ -335,7 +338,7 @@ class PrefixWatch:
         self._wake()
 
     def _response(self) -> tuple[bytes, Sequence[Events]]:
-        """Ends the open response."""
+        """Closes the open response, and returns its encoded fields and its events."""
         rest = self._fields + self._proof + self._point_field()
         self._proof = b""
         if self._topic.with_token and (self._fields or self._events):
@@ -371,7 +374,7 @@ class PrefixWatch:
     # ---- the end ----
 
     def lose(self, feed: Feed, failure: Exception) -> None:
-        """See feed.Reader."""
+        """Handles the failure of a feed by starting over, catching up again or ending the call."""
         self._feeds.retire(feed)
         reason = failure.reason if isinstance(failure, HoldfastError) else None
         is_gone = reason in (Reason.COMPACTED, Reason.UNKNOWN_NAMESPACE)
@@ -404,14 +407,17 @@ class PrefixWatch:
             self._finish(refusal)
 
     def _give_up(self, why: HoldfastError) -> None:
-        """Clients know UNAVAILABLE as the status after which they call again with their point."""
+        """Drops the unsent events and ends the call with UNAVAILABLE.
+
+        Clients know this as the status after which they call again with their point.
+        """
         self._drop()
         if self._end is None:
             self._context.traffic.failed(why.reason)
             self._finish(errors.status_of(why, Code.UNAVAILABLE))
 
     def _finish(self, end: Exception) -> None:
-        """Ends the call after the events that it has."""
+        """Ends the call once its pending events have been sent."""
         if self._events:
             self._close()
         self._leave_feeds()
@@ -429,7 +435,7 @@ class PrefixWatch:
 
 
 def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[Stand, Stand]]:
-    """The pairs that have places in common. Both lists are in order and without gaps."""
+    """Returns the pairs that have places in common. Both lists must be in order and without gaps."""
     pairs, at = [], 0
     for stand in ours:
         start, end = stand.places
@@ -444,7 +450,10 @@ def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[S
 
 @lru_cache(64)
 def _token_field(cluster_id: str, incarnation: int, seen: Seen) -> bytes:
-    """Encoded once for the calls that got the same events. Empty if a state is unknown, or too many are."""
+    """Encodes a response's token, once for all calls that got the same events.
+
+    The result is empty if a replica's state is unknown, or if there are too many states for one token.
+    """
     token = Token(cluster_id, incarnation=incarnation)
     if None in seen or not all(map(token.raise_to, sorted(filter(None, seen)))):
         return b""
@@ -458,7 +467,7 @@ def _forget(ranges: Sequence[KeyRange]) -> bytes:
 
 
 def _keys_of(request: pb.WatchPrefixRequest) -> KeyRange:
-    """Raises INVALID."""
+    """Returns the range of keys that the request watches, or raises INVALID."""
     field, prefix = "prefix", request.prefix
     if request.HasField("prefix_text"):
         if prefix:
