@@ -1,4 +1,4 @@
-"""`make bench`: compares Holdfast with its peers on this machine, row by row, and checks the targets.
+"""`make bench`: compares Holdfast with its peers on this machine, row by row.
 
     python -m bench                           all rows, the mission's load first; writes .cache/bench
     python -m bench --rows mission,put-256    some rows. `mission`: all rows that start with it
@@ -10,7 +10,7 @@ shards are paused. This program also builds etcd, and starts it and Redis. Each 
 fresh clusters, which take short turns and are frozen outside their own. Figures are medians of the rounds,
 with minimum and maximum. Each ratio comes with its noise, a 95 % confidence interval: more rounds make it
 smaller. The load and the servers share the cores. The figures so far are in .cache/bench/latest.json.
-The exit status is 1 if a row could not be shown, but not if it has missed its target.
+The exit status is 1 if a row could not be shown.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ from bench.driving import ROOT
 from bench.go_driver import PeerAbsentError
 from bench.processes import StealMeter
 from bench.result import RowResult
-from bench.targets import ROWS
 
 Measuring = Callable[[Bench], RowResult]
 
@@ -63,6 +62,8 @@ SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
 """Rows with the same function share their clusters."""
+ROWS = (*SHARED, *SINGLE)
+"""All rows, in the order in which they are measured."""
 
 
 def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:

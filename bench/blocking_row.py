@@ -46,8 +46,6 @@ def beside_async(bench: Bench) -> RowResult:
                 (blocking_ms(blocking, method), blocking.run(lambda client, m=method: async_ms(client, m)))
                 for _ in range(int(TURNS_A_SECOND * bench.rounds * bench.turn_seconds))
             ]
-            measures.append(
-                measure(ROW, f"{method}, slower by", "ms", [ours - other for ours, other in pairs])
-            )
-            measures.append(measure(ROW, f"{method}, p50", "ms", *zip(*pairs, strict=True), "asyncio"))
+            measures.append(measure(f"{method}, slower by", "ms", [ours - other for ours, other in pairs]))
+            measures.append(measure(f"{method}, p50", "ms", *zip(*pairs, strict=True), "asyncio"))
     return RowResult(ROW, measures)

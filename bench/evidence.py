@@ -13,7 +13,7 @@ from typing import Any
 
 from bench import charts, plots
 from bench.driving import ROOT
-from bench.result import CLOSE, Measure, RowResult
+from bench.result import Measure, RowResult
 from bench.spread import Spread
 
 PLACE = ROOT / ".cache" / "bench"
@@ -23,7 +23,7 @@ METHOD = (
     " The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
     " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
     " the rounds, with its 95 % confidence interval."
-    " Targets are judged by the median of the ratios. Open loads measure latency from the time at"
+    " Open loads measure latency from the time at"
     " which a request was due. One Go program makes the mission's load, and calls etcd and Redis through"
     " their Go clients. Redis is one process without disk or replicas. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
@@ -91,21 +91,19 @@ def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
 
 
 def table(results: Sequence[RowResult]) -> str:
-    rows = ["| row | what | ours | peer | ratio | target | |", "| --- | --- | --- | --- | --- | --- | --- |"]
+    rows = ["| row | what | ours | peer | ratio | |", "| --- | --- | --- | --- | --- | --- |"]
     for result in results:
         if not result.measures:
-            rows.append(f"| {result.row} | | | | | | **{result.verdict}** |")
+            rows.append(f"| {result.row} | | | | | **{result.verdict}** |")
         rows += [table_row(result, each) for each in result.measures]
     return "\n".join(rows)
 
 
 def table_row(result: RowResult, each: Measure) -> str:
-    met = {True: "met", False: "**missed**", None: ""}[each.met] + CLOSE * each.is_close
-    if result.skipped:
-        met = "**not shown**"
+    warning = "**not shown**" if result.skipped else ""
     return (
         f"| {result.row} | {each.what} | {each.ours} {each.unit} | {beside(each.peer, each.peer_name)}"
-        f" | {each.ratio or ''} | {each.target or ''} | {met} |"
+        f" | {each.ratio or ''} | {warning} |"
     )
 
 

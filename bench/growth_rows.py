@@ -33,7 +33,7 @@ def more_shards(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     return [
         RowResult(
             row,
-            [measure(row, "rate", "operations/s", _rates(runs[many]), _rates(runs[one]), one)],
+            [measure("rate", "operations/s", _rates(runs[many]), _rates(runs[one]), one)],
             cpu=cpu_medians([run.cpu_us for run in runs[many]]),
             notes=[note for side in starts for note in notes(runs[side], side)],
         )
@@ -70,7 +70,7 @@ def more_nodes(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     return [
         RowResult(
             row,
-            [measure(row, f"CPU, {who}", "us a call", us[row], us[few], few) for who, us in cpu.items()],
+            [measure(f"CPU, {who}", "us a call", us[row], us[few], few) for who, us in cpu.items()],
             notes=[
                 note for runs in found.values() for side in (row, few) for note in notes(runs[side], side)
             ],

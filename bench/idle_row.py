@@ -28,7 +28,7 @@ def idle(bench: Bench, row: str) -> RowResult:
     percents = [100 * spent / seconds for spent in used.values()]
     result = RowResult(
         row,
-        [measure(row, "CPU of a node", "% of a core", [max(percents)])],
+        [measure("CPU of a node", "% of a core", [max(percents)])],
         notes=[
             f"{SHARDS[row]} shards on 3 nodes, {seconds:g} s without a request; each node: "
             + ", ".join(f"{name} {percent:.2f} %" for name, percent in zip(used, percents, strict=True)),

@@ -72,9 +72,9 @@ def memory(side: Holdfast, keys: int, empty: list[int]) -> RowResult:
     return RowResult(
         MEMORY,
         [
-            measure(MEMORY, "bytes a key over key and value", "B", over),
-            measure(MEMORY, "RSS", "MB", [size / MB for size in full]),
-            measure(MEMORY, "RSS of an empty node", "MB", [size / MB for size in empty]),
+            measure("bytes a key over key and value", "B", over),
+            measure("RSS", "MB", [size / MB for size in full]),
+            measure("RSS of an empty node", "MB", [size / MB for size in empty]),
         ],
         notes=[
             f"{keys:,} keys of {KEY_BYTES} + {VALUE_BYTES} bytes, one shard: (RSS - RSS empty) / keys - 272",
@@ -140,10 +140,10 @@ def stall_result(
     return RowResult(
         STALL,
         [
-            measure(STALL, "longest stall", "ms", [max(inside)]),
-            measure(STALL, "longest stall of each node", "ms", inside),
-            measure(STALL, "longest of each node without a snapshot", "ms", outside),
-            measure(STALL, "longest of each node, less its waits for a core", "ms", own),
+            measure("longest stall", "ms", [max(inside)]),
+            measure("longest stall of each node", "ms", inside),
+            measure("longest of each node without a snapshot", "ms", outside),
+            measure("longest of each node, less its waits for a core", "ms", own),
         ],
         cpu=run.cpu_us,
         latency={"from when it was due": run.points},

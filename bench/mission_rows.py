@@ -210,7 +210,7 @@ def _measures(name: str, ours: list[Run], baseline: list[Run], redis: list[Run])
     row = ROWS[name]
 
     def compared(what: str, figure: Figure, theirs: list[Run], peer: str) -> Measure:
-        return measure(name, what, figure.unit, [*map(figure.of, ours)], [*map(figure.of, theirs)], peer)
+        return measure(what, figure.unit, [*map(figure.of, ours)], [*map(figure.of, theirs)], peer)
 
     main = "rate" if row.calls.callers > 1 else "p50"
     figures = {main: FIGURES[main], **FIGURES}

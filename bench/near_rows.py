@@ -68,8 +68,6 @@ def _result(row: str, runs: turns.Runs) -> RowResult:
         if peer in runs:
             unit, of = FIGURES[name]
             measures.append(
-                measure(
-                    row, what, unit, [*map(of, runs[ours])], [*map(of, runs[peer])], peers.get(peer, peer)
-                )
+                measure(what, unit, [*map(of, runs[ours])], [*map(of, runs[peer])], peers.get(peer, peer))
             )
     return RowResult(row, measures, notes=[CAVEAT, *problems])

@@ -65,15 +65,10 @@ def entries(row: str) -> Row:
 
 def paired(row: str, runs: Runs, skipped: str) -> RowResult:
     mine, others = runs["Holdfast"], runs["etcd"]
-    rate = measure(row, "rate", "operations/s", [r.rate for r in mine], [r.rate for r in others], etcd())
-    p50 = measure(row, "p50", "ms", [r.ms(50) for r in mine], [r.ms(50) for r in others], etcd())
-    p99 = measure(row, "p99", "ms", [r.ms(99) for r in mine], [r.ms(99) for r in others], etcd())
+    rate = measure("rate", "operations/s", [r.rate for r in mine], [r.rate for r in others], etcd())
+    p50 = measure("p50", "ms", [r.ms(50) for r in mine], [r.ms(50) for r in others], etcd())
+    p99 = measure("p99", "ms", [r.ms(99) for r in mine], [r.ms(99) for r in others], etcd())
     measures = [p50, rate, p99] if PAIRINGS[row].by_latency else [rate, p50, p99]
-    if row == "put-256":
-        against = "p99 against its p50"
-        measures.append(
-            measure(row, against, "ms", [r.ms(99) for r in mine], [r.ms(50) for r in others], etcd())
-        )
     return RowResult(
         row,
         measures,
@@ -114,15 +109,15 @@ def sessions(row: str, runs: Runs, skipped: str) -> RowResult:
     leaders = "leader's CPU against our lget-256"
     measures = [
         measure(
-            row, "rate against our lget-256", "operations/s",
+            "rate against our lget-256", "operations/s",
             [r.rate for r in session], [r.rate for r in linearizable], mine,
         ),
         measure(
-            row, leaders, "us an operation",
+            leaders, "us an operation",
             [r.cpu_us["leader"] for r in session], [r.cpu_us["leader"] for r in linearizable], mine,
         ),
-        measure(row, "rate", "operations/s", [r.rate for r in session], [r.rate for r in others], peer),
-        measure(row, "p99", "ms", [r.ms(99) for r in session], [r.ms(99) for r in others], peer),
+        measure("rate", "operations/s", [r.rate for r in session], [r.rate for r in others], peer),
+        measure("p99", "ms", [r.ms(99) for r in session], [r.ms(99) for r in others], peer),
     ]  # fmt: skip
     return RowResult(
         row,

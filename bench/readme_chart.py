@@ -27,6 +27,8 @@ TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.
 COLOURS = ("#2f6fdb", "#7d8590", "#c5cad1")
 """Of Holdfast, etcd and Redis."""
 COLUMNS = 3
+TAIL_LATENCY = ("mission-r1000", "p99")
+"""The one figure that is published besides the main figure of each row."""
 CAPTION = (
     "Each system through its Go client, on one machine with the load. Redis is one process without a disk.\n"
     "Holdfast (48 shards) and etcd have three nodes that sync to disk, and their gets are linearizable."
@@ -34,7 +36,7 @@ CAPTION = (
 
 
 class Line(NamedTuple):
-    """A figure that has a target, and the CPU time of its row: measures as a result file has them."""
+    """A published figure, and the CPU time of its row: measures as a result file has them."""
 
     row: str
     figure: Mapping[str, Any]
@@ -86,7 +88,7 @@ def _lines_of(row: Mapping[str, Any]) -> list[Line]:
     return [
         Line(row["row"], figure, figures.get(beside_redis(what)), figures["servers' CPU"])
         for what, figure in figures.items()
-        if figure["target"]
+        if figure is row or (row["row"], what) == TAIL_LATENCY
     ]
 
 

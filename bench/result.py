@@ -1,4 +1,4 @@
-"""The result of a row: its main figure, further figures, CPU time by process, and whether targets were met.
+"""The result of a row: its main figure, further figures, and CPU time by process.
 
 Pure: it converts the rounds of both sides to what is printed and written.
 """
@@ -11,18 +11,16 @@ from typing import Any
 
 from bench import spread
 from bench.spread import Ratio, Spread
-from bench.targets import TARGETS, Target
 
-HEADLINE = ("what", "unit", "ours", "min", "max", "peer_name", "peer", "ratio", "target", "met")
+HEADLINE = ("what", "unit", "ours", "min", "max", "peer_name", "peer", "ratio")
 """The fields that every row has in the JSON file, even if it could not run."""
-CLOSE = ", but the target is within the noise"
 
 
 @dataclass(frozen=True, slots=True)
 class Measure:
     """One figure of a row. Without a peer, peer, ratio and pairs are None.
 
-    pairs: the ratios of the rounds. Their median is judged, because one disturbed round does not move it.
+    pairs: the ratios of the rounds. Their median is published, because one disturbed round does not move it.
     """
 
     what: str
@@ -31,21 +29,7 @@ class Measure:
     peer_name: str = ""
     peer: Spread | None = None
     ratio: Ratio | None = None
-    target: Target | None = None
     pairs: Spread | None = None
-
-    @property
-    def met(self) -> bool | None:
-        """Whether the target was met; None: there is no target, or its peer is missing."""
-        if self.target is None:
-            return None
-        return self.target.met_by(self.ours.median, None if self.pairs is None else self.pairs.median)
-
-    @property
-    def is_close(self) -> bool:
-        """Whether the distance between the ratio and its target is within the noise."""
-        target, ratio = self.target, self.ratio
-        return bool(target and target.of_ratio and ratio and ratio.noise and ratio.may_be(target.bound))
 
     def as_json(self) -> dict[str, Any]:
         peer, ratio = self.peer, self.ratio
@@ -64,20 +48,13 @@ class Measure:
             "ratio_min": ratio and ratio.least,
             "ratio_max": ratio and ratio.greatest,
             "pairs": self.pairs and self.pairs._asdict(),
-            "target": str(self.target) if self.target else None,
-            "met": self.met,
         }
 
 
 def measure(
-    row: str,
-    what: str,
-    unit: str,
-    ours: Sequence[float],
-    theirs: Sequence[float] = (),
-    peer_name: str = "",
+    what: str, unit: str, ours: Sequence[float], theirs: Sequence[float] = (), peer_name: str = ""
 ) -> Measure:
-    """A figure from its rounds, with its target."""
+    """A figure from its rounds."""
     pairs = [mine / other for mine, other in zip(ours, theirs, strict=False) if other]
     return Measure(
         what,
@@ -86,7 +63,6 @@ def measure(
         peer_name if theirs else "",
         spread.of(theirs) if theirs else None,
         spread.of_ratios(ours, theirs) if any(theirs) else None,
-        TARGETS.get((row, what)),
         spread.of(pairs) if pairs else None,
     )
 
@@ -107,13 +83,8 @@ class RowResult:
 
     @property
     def verdict(self) -> str:
-        """Whether all targets were met. Without its peer a row is not shown."""
-        if self.skipped:
-            return f"NOT SHOWN: {self.skipped}"
-        judged = [each.met for each in self.measures if each.target is not None]
-        if not judged or None in judged:
-            return "NOT SHOWN: no target could be checked"
-        return "met" if all(judged) else "missed"
+        """Whether the row was measured, or else the reason why it has no result."""
+        return f"NOT SHOWN: {self.skipped}" if self.skipped else "measured"
 
     def as_json(self) -> dict[str, Any]:
         """The row as JSON: the main figure's fields directly, the other figures under `also`."""
@@ -148,9 +119,6 @@ class RowResult:
                 text += f"; {each.peer_name} {each.peer}"
             if each.ratio is not None:
                 text += f"; ratio {each.pairs}, mean {each.ratio}"
-            if each.target is not None:
-                said = {True: "met", False: "missed", None: "not shown"}[each.met]
-                text += f"  [{each.target}: {said}{CLOSE * each.is_close}]"
             made.append(text)
         for side, points in self.latency.items():
             made.append(f"  {side}, ms: " + ", ".join(f"{k} {spread.shown(v)}" for k, v in points.items()))

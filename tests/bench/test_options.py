@@ -4,18 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from bench.__main__ import SHARED, SINGLE, attempted, bench_of, is_complete, options_of
+from bench.__main__ import ROWS, SINGLE, attempted, bench_of, is_complete, options_of
 from bench.result import RowResult
-from bench.targets import ROWS
 
 
 def shown(rows):
     return [RowResult(row, []) for row in rows]
-
-
-def test_every_row_can_be_measured():
-    """By its own function, or together with another row."""
-    assert set(ROWS) == set(SINGLE) | set(SHARED)
 
 
 def test_the_device_rows_come_first_and_then_the_missions_load_on_keys():

@@ -25,15 +25,15 @@ def results() -> list[RowResult]:
         RowResult(
             "put-256",
             [
-                measure("put-256", "rate", "operations/s", [64.0, 66.0], [10.0, 10.0], "etcd"),
-                measure("put-256", "p99 against its p50", "ms", [4.0], [9.0], "etcd"),
+                measure("rate", "operations/s", [64.0, 66.0], [10.0, 10.0], "etcd"),
+                measure("p99", "ms", [4.0], [9.0], "etcd"),
             ],
             latency=LATENCY,
             cpu={"leader": 12.0},
         ),
-        RowResult("idle-64", [measure("idle-64", "CPU of a node", "% of a core", [2.0])]),
+        RowResult("idle-64", [measure("CPU of a node", "% of a core", [2.0])]),
         RowResult("lget-256", [], skipped="etcd is not installed"),
-        RowResult("lget-1", [measure("lget-1", "p50", "ms", [2.0])], skipped="etcd is not installed"),
+        RowResult("lget-1", [measure("p50", "ms", [2.0])], skipped="etcd is not installed"),
     ]
 
 
@@ -62,22 +62,23 @@ def test_the_three_files_agree(tmp_path):
     picture = (tmp_path / "bench.svg").read_text()
 
     assert [row["row"] for row in document["rows"]] == ["put-256", "idle-64", "lget-256", "lget-1"]
-    assert "| put-256 | rate | 65 (64..66) operations/s | etcd: 10 | 6.499 ± 21.6 % | >= 4x | met |" in page
+    assert "| put-256 | rate | 65 (64..66) operations/s | etcd: 10 | 6.499 ± 21.6 % |  |" in page
     assert "**NOT SHOWN: etcd is not installed**" in page
-    assert "| lget-1 | p50 | 2 ms |  |  | <= 1.2x | **not shown** |" in page
+    assert "| lget-1 | p50 | 2 ms |  |  | **not shown** |" in page
     ET.fromstring(picture)
     assert "put-256: rate" in picture
-    assert "2 of 3 % of a core" in picture
+    assert "65 / 10 operations/s" in picture
 
 
 def test_bars_show_how_many_times_better_we_are():
-    """Rates are ours / theirs, latencies theirs / ours, absolute bounds bound / ours."""
-    bars = {bar.label: bar for bar in charts.ratio_bars(results())}
+    """Rates are ours / theirs, and latencies theirs / ours. A row without a peer has no bar."""
+    latency = RowResult("put-1", [measure("p50", "ms", [4.0], [9.0], "etcd")])
 
-    assert {label: (bar.ratio, bar.target) for label, bar in bars.items()} == {
-        "put-256: rate": (pytest.approx(6.499, abs=0.001), 4),
-        "put-256: p99 to its p50": (9 / 4, 1),
-        "idle-64: CPU": (3 / 2, 1),
+    bars = {bar.label: bar for bar in charts.ratio_bars([*results(), latency])}
+
+    assert {label: bar.ratio for label, bar in bars.items()} == {
+        "put-256: rate": pytest.approx(6.499, abs=0.001),
+        "put-1: p50": 9 / 4,
     }
     assert bars["put-256: rate"][2:4] == pytest.approx((6.499 / 1.216, 6.499 * 1.216), abs=0.01)
 
@@ -85,7 +86,7 @@ def test_bars_show_how_many_times_better_we_are():
 @pytest.mark.parametrize("ours", [0.001, 1000.0])
 def test_the_axis_covers_every_bar(ours):
     """Bars never leave the chart."""
-    result = RowResult("put-256", [measure("put-256", "rate", "operations/s", [ours], [1.0], "etcd")])
+    result = RowResult("put-256", [measure("rate", "operations/s", [ours], [1.0], "etcd")])
 
     low, high = charts.drawn([result], "").axes[0].get_xlim()
 

@@ -44,7 +44,7 @@ def test_a_secured_row_is_compared_with_the_plain_cluster():
 
     result = mission_rows.result("secured-c256", {SECURED: [run(79)], PLAIN: [run(100)], "etcd": [run(1)]})
 
-    assert (ratios(result)["rate"], result.verdict) == (0.79, "missed")
+    assert ratios(result)["rate"] == 0.79
 
 
 def test_the_cpu_of_the_servers_is_apart_from_that_of_the_client():
@@ -86,13 +86,11 @@ def test_a_row_with_a_failed_call_is_not_shown(side):
 def test_without_redis_a_row_is_still_compared_with_etcd():
     result = mission_rows.result("mission-c256", {PLAIN: [run(200)], "etcd": [run(100)], "Redis": []})
 
-    assert (result.verdict, result.notes[-1]) == ("met", redis_side.ABSENT)
+    assert (result.verdict, result.notes[-1]) == ("measured", redis_side.ABSENT)
 
 
-def test_a_target_is_judged_by_the_median_of_the_pairs():
-    """One disturbed round neither meets nor misses it."""
-    assert measure("mission-c1p", "p50", "ms", [0.9, 0.9, 9.0], [1.0] * 3).met is True
-    assert measure("mission-c1p", "p50", "ms", [1.1, 1.1, 0.1], [1.0] * 3).met is False
+def test_one_disturbed_round_does_not_move_the_published_ratio():
+    assert measure("p50", "ms", [0.9, 0.9, 9.0], [1.0] * 3).pairs.median == 0.9
 
 
 def test_elections_are_counted_by_terms():
