@@ -1,1 +1,1 @@
-"""The deterministic cache state machine: pure, entries in, results out. Begin at state.py."""
+"""The deterministic cache state machine, which turns log entries into results. Start at state.py."""

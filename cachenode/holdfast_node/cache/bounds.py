@@ -1,7 +1,7 @@
 """Checks the fields of an operation against their bounds.
 
-Invariant: a returned value is within its bounds. Otherwise a DecodeError names the field and the bound.
-encoding/operations.py knows which fields an operation has; limits.py has the numbers.
+A check either returns a valid value, or raises a DecodeError that names the field and the bound.
+encoding/operations.py knows which fields an operation has, and limits.py defines the bounds.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ LINEARIZABLE, _BOUNDED, _ANY = int(Level.LINEARIZABLE), int(Level.BOUNDED), int(
 
 
 class DecodeError(ValueError):
-    """The bytes are not a valid operation. `field` is a dotted path from Operation, '' for the whole.
+    """Raised when bytes are not a valid operation.
 
-    reason: INVALID; or CROSS_SHARD if the operation would be valid in another namespace, because then its
-        sender uses an outdated map.
+    Attributes:
+        field: The dotted path of the invalid field within Operation, or '' for the whole operation.
+        reason: Usually INVALID. It is CROSS_SHARD if the operation would be valid in another namespace,
+            because its sender then has an outdated map.
     """
 
     def __init__(self, field: str, message: str, reason: Reason = Reason.INVALID) -> None:
@@ -32,14 +34,14 @@ class DecodeError(ValueError):
 
 
 def key_problem(field: str, key: bytes) -> DecodeError:
-    """The error for a key that is absent or too long."""
+    """Returns the error for a key that is missing or too long."""
     if not key:
         return DecodeError(field, "is required")
     return DecodeError(field, f"may have up to {limits.KEY_BYTES_MAX} bytes, but has {len(key)}")
 
 
 def checked_ttl(field: str, ttl_ms: int) -> int:
-    """Returns a time to live that is 0 or within its bounds."""
+    """Returns the TTL, or raises DecodeError if it is neither 0 nor within its bounds."""
     if ttl_ms and not limits.TTL_MS_MIN <= ttl_ms <= limits.TTL_MS_MAX:
         raise DecodeError(
             field,
@@ -49,14 +51,14 @@ def checked_ttl(field: str, ttl_ms: int) -> int:
 
 
 def checked_value(field: str, value: bytes) -> bytes:
-    """Returns a value that is within its bound."""
+    """Returns the value, or raises DecodeError if it is too large."""
     if len(value) > limits.VALUE_BYTES_MAX:
         raise DecodeError(field, f"may have up to {limits.VALUE_BYTES_MAX} bytes, but has {len(value)}")
     return value
 
 
 def checked_level(prefix: str, level: int, bound_ms: int, or_linearizable: bool) -> tuple[int, int, bool]:
-    """Returns level, bound and fallback of a read. An absent level is LINEARIZABLE."""
+    """Validates and returns a read's level, bound and fallback. The default level is LINEARIZABLE."""
     if not 0 <= level <= _ANY:
         raise DecodeError(prefix + "level", f"{level} is not a level")
     if level == _BOUNDED:
@@ -72,7 +74,7 @@ def checked_level(prefix: str, level: int, bound_ms: int, or_linearizable: bool)
 
 
 def check_known(field: str, message: Message) -> None:
-    """Refuses a message with unknown fields."""
+    """Raises DecodeError if the message has unknown fields."""
     fields = UnknownFieldSet(message)
     if len(fields):
         numbers = sorted({fields[i].field_number for i in range(len(fields))})

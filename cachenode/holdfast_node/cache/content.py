@@ -1,6 +1,7 @@
-"""Joins a shard's keyspace with what queues and a mirror keep beside it, and begins and ends its entries.
+"""Combines a shard's keyspace with the state of its change queues and its mirror.
 
-queues/ and mirror/ each extend the Keyspace, and do not know each other.
+queues/ and mirror/ extend the Keyspace independently of each other. This module joins them, and does the work
+that precedes and follows each log entry.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 
 class Content(QueuedKeyspace, MirroredKeyspace):
-    """The keys of a shard, its queues and its part in a mirror."""
+    """The keys of a shard, together with its change queues and its mirror state."""
 
     def __init__(self, policy: Policy) -> None:
         super().__init__(policy)
@@ -23,7 +24,7 @@ class Content(QueuedKeyspace, MirroredKeyspace):
         self.follow_consumers({})
 
     def begin_entry(self, stamp_ms: int) -> None:
-        """Adopts an entry's stamp (the clock never moves back) and resets what eviction may do."""
+        """Advances the clock to an entry's stamp, never backwards, and resets the eviction allowance."""
         if stamp_ms > self.stamp_ms:  # noqa: PLR1730 - no call for each entry
             self.stamp_ms = stamp_ms
         self.evicts_left = EVICT_KEYS_MAX
@@ -48,18 +49,18 @@ class Content(QueuedKeyspace, MirroredKeyspace):
         history.events.pack()
 
     def set_policy(self, policy: Policy) -> None:
-        """Also starts the queues of new consumers, and drops those of former ones."""
+        """Replaces the policy, starts queues for new consumers, and drops the queues of removed ones."""
         self.policy = policy
         self.follow_consumers(self.queues)
 
     def follow_role(self, before: Mirror) -> None:
-        """The policy has just replaced one with this part in a mirror."""
+        """Updates the mirror state after a policy change. `before` is the previous mirror setting."""
         mirror, self.is_read_only = self.policy.mirror, False
         self.mirrored = self.mirrored.under(mirror, before, self.stamp_ms)
         if mirror.ends_watches(before):
             self.restart_history()
 
     def restart_history(self) -> None:
-        """No watch can continue, so a client with copies of keys reads them again."""
+        """Discards the history, so that no watch can resume and clients reread the keys that they cache."""
         self.history, self._queued_events = History(), 0
         self.revision = self.history.oldest_revision = self.revision + 1

@@ -1,10 +1,11 @@
-"""Estimates what writes would add to a shard and answer with, before they are proposed. Changes nothing.
+"""Estimates how much writes would add to a shard and how large their responses would be.
 
-Growth errs on the large side: every condition is taken to hold, both branches of a transaction count, and
-nothing that is deleted or shrinks is subtracted. operations.py decides what a write really does.
+The estimates are made before the writes are proposed, and change nothing. Growth errs on the large side:
+every condition is assumed to hold, both branches of a transaction count, and nothing is subtracted for keys
+that are deleted or shrink. operations.py decides what a write really does.
 
-A write whose answer is too large is refused before anything has happened. Outstanding entries can still
-change the answer, so its size is checked again when it is sent.
+A write whose response would be too large is refused before it has any effect. Pending entries can still
+change the response, so its size is checked again when it is sent.
 """
 
 from __future__ import annotations
@@ -36,14 +37,22 @@ _LONGEST_NUMBER = b"%d" % INT64_MIN
 
 
 class Growth(NamedTuple):
-    """total: what all writes add. largest: the most that the keys of one write that grows will count for."""
+    """An estimate of how much a set of writes would grow a shard.
+
+    Attributes:
+        total: The size that all the writes add together.
+        largest: The largest size of the keys of a single write, among the writes that add anything.
+    """
 
     total: Size
     largest: Size
 
 
 def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
-    """Deletes, touches and overwrites that are not longer add nothing."""
+    """Estimates how much the writes would add to the shard.
+
+    Deletes, touches and overwrites that do not lengthen a value add nothing.
+    """
     more_bytes = more_keys = most_bytes = most_keys = 0
     for rows in _writes(ops):
         written, before = 0, more_bytes
@@ -59,7 +68,10 @@ def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
 
 
 def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
-    """Whether each write puts a new key, without a condition, that the budget has no room for. Exact."""
+    """Returns whether every write is an unconditional put of a new key that exceeds the budget.
+
+    This result is exact, not an estimate.
+    """
     room = space.policy.budget_bytes - space.pages.byte_count
     return all(
         op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
@@ -71,7 +83,7 @@ def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
 
 
 def _writes(ops: Iterable[Op]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The keys and values of each write that takes effect as a whole."""
+    """Yields the keys and values of each atomic write."""
     for op in ops:
         if op.many is not None:
             yield from ([row] for row in zip(op.many.keys, op.many.values, strict=True))
@@ -91,12 +103,12 @@ def _values(steps: Iterable[Op]) -> list[tuple[bytes, bytes]]:
 
 
 def answers_values(op: Op) -> bool:
-    """Whether a write answers with values."""
+    """Returns whether the response to a write can contain values."""
     return op.return_previous or op.kind == TXN
 
 
 def too_large(size_bytes: int) -> str:
-    """The message for an answer that no gRPC message can hold."""
+    """Returns the error message for a response that is too large for a gRPC message."""
     most = limits.ANSWER_BYTES_MAX
     return (
         f"the answer would have {size_bytes} bytes, and {most} are allowed; read fewer keys in one operation"
@@ -104,7 +116,7 @@ def too_large(size_bytes: int) -> str:
 
 
 def answer_bytes(space: Keyspace, op: Op) -> int:
-    """Bytes of the values that the write would return if it were applied now."""
+    """Returns the total size of the values that the write would return if it were applied now."""
     record = space.pages.get
     if op.txn is None:
         return _value_bytes(record(op.key)) if op.return_previous else 0

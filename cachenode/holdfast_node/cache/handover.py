@@ -1,19 +1,21 @@
-"""Creates the state with which a new shard starts: from sealed states, from a backup or from a survivor.
+"""Creates the initial state of a new shard from sealed states, a backup or a surviving replica.
 
-The target of a plan gets a part of a sealed state, or several joined. It continues where its source stopped:
-same revision, stamp, feature level, policy and session records. With several sources the greatest revision,
-stamp and level count. If the clock of one was ahead, the deadlines of the others move by the difference, so
-that their keys and session records keep their remaining time. A slice of the namespace's limits is divided in
-proportion to the keys, or added up: the sum of all slices never grows here.
+The target of a plan gets a part of one sealed state, or several sealed states joined together. It continues
+where its source stopped, with the same revision, stamp, feature level, policy and session records. With
+several sources, it gets the highest revision, stamp and level. If one source's clock was ahead, the deadlines
+of the others move by the difference, so that their keys and session records keep their remaining time. Slices
+of the namespace's limits are divided in proportion to the keys, or added up, so the sum of all slices never
+grows here.
 
-Pages and the dicts of session records are shared with the source. A hand-over therefore takes time for the
-number of pages, sessions and events, not of keys.
+Pages and the dicts of session records are shared with the source. The cost of a handover therefore depends on
+the number of pages, sessions and events, not on the number of keys.
 
-The keys of a backup (feature level 2) or of a survivor all get one new revision, above any that a client has
-seen, and the history starts after it. So an old compare-and-set fails, and an old watch point is COMPACTED.
+The keys from a backup (feature level 2) or a surviving replica all get one new revision, above any that a
+client has seen, and the history starts after it. An old compare-and-set therefore fails, and an old watch
+point is COMPACTED.
 
-Invariant: the source does not change, and a target made from it later is the same.
-state.py checks that the source is sealed.
+Invariant: the source does not change, so a target that is made from it later is identical. state.py checks
+that the source is sealed.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ STEP_PAGES = 32
 
 
 def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
-    """The keys of [start, end) of group `source`, with their history."""
+    """Returns the keys in [start, end) of the group `source`, with their history."""
     part = Content(space.policy)
     part.revision, part.stamp_ms, part.level = space.revision, space.stamp_ms, space.level
     # If the hand is outside the range, eviction starts with the first key.
@@ -66,10 +68,11 @@ def joined(
     policy: Policy,
     spans: Sequence[KeyRange] = (),
 ) -> tuple[Content, Sessions]:
-    """Neighbouring ranges as one, given in key order with `ahead_ms` of their seals and their groups.
+    """Joins the content and the sessions of neighbouring shards.
 
-    spans: their ranges. Without them, what holds for one range is assumed for all.
-    Raises ValueError if they are in another order.
+    The sources must be in key order, or this raises ValueError. For each source, `aheads_ms` has the
+    `ahead_ms` of its seal, `groups` its group, and `spans` its range. Without `spans`, whatever holds for one
+    range is assumed to hold for all.
     """
     sizes = map(sum, zip(*(space.granted() for space in spaces), strict=True))
     whole = Content(policy.with_slice(sizes, sum(space.policy.budget_bytes for space in spaces)))
@@ -90,13 +93,13 @@ def joined(
                 queue.extend(following, shift_ms)
                 if following.consumer.copy_number < queue.consumer.copy_number:  # as in `set_policy`
                     queue.copy_revision = whole.revision = whole.revision + 1
-            else:  # no earlier page was of its keys
+            else:  # No earlier page of changes covered this source's keys.
                 queue.copy_revision = whole.revision
     sources = list(zip(spans or [EVERYWHERE] * len(spaces), spaces, strict=True))
     for number, queue in whole.queues.items():
         queue.begin_at([(span, it.queues.get(number), it.revision) for span, it in sources], whole.level)
     whole.lost = reduce(LostWrites.joined, (space.lost for space in spaces))
-    for space in spaces:  # it may have been sealed before it learned of a drop
+    for space in spaces:  # A source may have been sealed before it learned of a dropped consumer.
         whole.note_dropped(space.queues)
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
@@ -111,7 +114,7 @@ def joined(
 
 
 def _shifts_ms(spaces: Sequence[Content], aheads_ms: Sequence[int]) -> list[int]:
-    """How far the deadlines of each source move.
+    """Returns how far the deadlines of each source must move.
 
     Below feature level 5 only the stamps are known, and the time between two seals counts as a difference of
     the clocks. Keys of the source that was sealed first then live that much longer.
@@ -123,7 +126,10 @@ def _shifts_ms(spaces: Sequence[Content], aheads_ms: Sequence[int]) -> list[int]
 
 
 def _join_mirrors(whole: Content, spaces: Sequence[Content]) -> None:
-    """A source may have been sealed before it learned of the namespace's present part in a mirror."""
+    """Joins the mirror states of the sources, after bringing each up to date.
+
+    A source may have been sealed before it learned of the namespace's current mirror role.
+    """
     mirror = whole.policy.mirror
     states = [space.mirrored.under(mirror, space.policy.mirror, whole.stamp_ms) for space in spaces]
     whole.mirrored = MirrorState.joined(states)
@@ -132,7 +138,7 @@ def _join_mirrors(whole: Content, spaces: Sequence[Content]) -> None:
 
 
 def restore(space: Content, keys: RestoredKeys) -> None:
-    """Each key gets the time to live that it had left. One that had none left is skipped."""
+    """Stores keys from a backup with the TTL that they had left, and skips the expired keys."""
     if keys.revision > space.revision:
         space.history = History()
         space.revision = space.history.oldest_revision = keys.revision
@@ -146,7 +152,7 @@ def restore(space: Content, keys: RestoredKeys) -> None:
     for queue in space.queues.values():
         queue.copy_again(space.revision)
         queue.first_revision = space.revision
-    # The slice grows with the keys, or they would be evicted although their namespace has room.
+    # The slice grows with the keys. Otherwise they would be evicted although their namespace has capacity.
     sizes = map(max, space.policy.slice, space.used())
     space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.pages.byte_count))
 

@@ -29,23 +29,24 @@ KIND_NAMES = (
 )  # fmt: skip
 READ_KINDS = frozenset((GET, SCAN, GET_MANY, TAKE))
 QUEUE_KINDS = frozenset((TAKE, CONFIRM))
-# Their range may extend beyond a shard. The shard in which it starts answers with a page.
+# The range of these kinds may extend beyond a shard. The shard in which it starts responds with a page.
 PAGED_KINDS = frozenset((SCAN, TAKE))
 
 # Op.presence: whether the key must exist.
 EITHER, ABSENT, PRESENT = 0, 1, 2
-# Op.meaning, for a consumer that stores: the value is from the database; the deletion is also of the row.
+# Values of Op.meaning, for a consumer that stores changes in a database. CACHED means that the value came
+# from the database, and REMOVAL that the delete also removes the database row.
 CACHED, REMOVAL = 1, 2
-# Op.if_revision: no condition.
+# The value of Op.if_revision for a write without a condition on the revision.
 NO_REVISION = -1
 
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
 
 class Sum(NamedTuple):
-    """The operands of an Increment: the summand, the value of an absent key, the bounds of the sum.
+    """The operands of an Increment: the summand, the value of an absent key, and the bounds of the sum.
 
-    settles: see holdfast.v1.Increment.
+    holdfast.v1.Increment describes `settles`.
     """
 
     by: int
@@ -56,7 +57,10 @@ class Sum(NamedTuple):
 
 
 class Compare(NamedTuple):
-    """A condition of a Txn: the key's revision (0: absent), or only whether it exists if `revision` < 0."""
+    """A condition of a Txn on a key's revision, which is 0 for an absent key.
+
+    If `revision` is negative, only `exists` is tested.
+    """
 
     key: bytes
     revision: int
@@ -72,7 +76,7 @@ class Transaction(NamedTuple):
 
 
 class Take(NamedTuple):
-    """As holdfast.v1.Take. is_set_aside: it asks for the changes that were refused."""
+    """A decoded holdfast.v1.Take. If `is_set_aside` is true, it requests the changes that were refused."""
 
     consumer: int
     is_set_aside: bool = False
@@ -84,7 +88,7 @@ class Take(NamedTuple):
 
 
 class Confirm(NamedTuple):
-    """As holdfast.v1.Confirm. refusals: places, each with its reason."""
+    """A decoded holdfast.v1.Confirm. `refusals` holds the refused places, each with its reason."""
 
     consumer: int
     revision: int
@@ -96,7 +100,7 @@ class Confirm(NamedTuple):
 
 
 class MirroredChange(NamedTuple):
-    """A change in a page for a mirror. kind: of its event."""
+    """A change in a page for a mirror. `kind` is the kind of its event."""
 
     kind: int
     key: bytes
@@ -105,7 +109,7 @@ class MirroredChange(NamedTuple):
 
 
 class MirrorStep(NamedTuple):
-    """As holdfast.v1.MirrorStep."""
+    """A decoded holdfast.v1.MirrorStep."""
 
     action: int
     mirror: Mirror
@@ -117,12 +121,13 @@ class MirrorStep(NamedTuple):
 
 
 class DeviceCall(Struct, frozen=True, gc=False):
-    """A device operation of a frame: its bytes, and what is needed to answer it.
+    """A device operation of a frame, with its bytes and the data needed to respond to it.
+
+    `namespace`, `device` and `view` are set for a get that is served from its key's value.
 
     Attributes:
-        namespace, device, view: of a get that is answered from its key's value.
-        update: the request of an update that may travel as a compare-and-set.
-        result: the encoded Result, once that has succeeded.
+        update: The request of an update that may be executed as a compare-and-set.
+        result: The encoded Result to send once that compare-and-set has succeeded.
     """
 
     data: bytes
@@ -134,7 +139,10 @@ class DeviceCall(Struct, frozen=True, gc=False):
 
 
 class Columns(Struct, frozen=True):
-    """Gets, which have only `keys`, or puts without conditions. `ttls` is empty if no key expires."""
+    """Many gets or unconditional puts, stored as columns.
+
+    Gets have only `keys`, and `ttls` is empty if no key expires.
+    """
 
     keys: Sequence[bytes]
     sequences: Sequence[int] = ()
@@ -148,28 +156,31 @@ class Op(Struct, frozen=True, gc=False):
     """One decoded operation. Fields that its kind does not use keep their defaults.
 
     Attributes:
-        sequence: >= 1; 0 in a Txn's steps.
-        kind: GET .. DEVICE_CALL. No DEVICE_CALL reaches a shard: Devices carries it out in several steps.
-        key: b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
-        not_after: writes: the stamp, ms, after which the write must not take effect.
-        check: writes: CRC-32 of the operation's bytes. It distinguishes a retry from a reused sequence.
-        value, ttl_ms: PUT, COMPARE_AND_SET, INCREMENT, TOUCH; ttl 0: does not expire.
-        if_revision: NO_REVISION, or the revision that the key must have (0: absent). Also that of
-            CompareAndSet.
-        presence: EITHER, ABSENT or PRESENT.
-        level, bound_ms, or_linearizable: reads; level is never 0.
-        range: SCAN (starting at its `from`), deletes of a range, TAKE, CONFIRM and MIRROR_STEP.
-        limit: SCAN and TAKE.
-        keys_only: SCAN.
-        among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
-            are in `among`, by their names without the hash. None: all keys.
-        meaning: 0, CACHED or REMOVAL. In a TXN: 0 if no step has one.
-        feature: what only the feature that serves it reads. TAKE, CONFIRM and MIRROR_STEP have the tuple of
-            their name. A SCAN may have the bytes of a search, by which the shard filters its page.
-            A DEVICE_CALL, and the GET of a device, have a `DeviceCall`.
-        ends_with_revision: COMPARE_AND_SET, whose value then has at least 4 bytes.
-        many: GET_MANY, PUT_MANY.
-        leaves_tombstone: DELETE of one key.
+        sequence: The sequence number. It is at least 1, except that the steps of a Txn have 0.
+        kind: One of GET to DEVICE_CALL. No DEVICE_CALL reaches a shard, because Devices carries it out in
+            several steps.
+        key: The key's place, or b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
+        not_after: The stamp, in ms, after which a write must not take effect.
+        check: The CRC-32 of a write's bytes. It distinguishes a retry from a reused sequence number.
+        value: The value of a PUT or COMPARE_AND_SET.
+        ttl_ms: The TTL of a PUT, COMPARE_AND_SET, INCREMENT or TOUCH, or 0 if the key does not expire.
+        if_revision: The revision that the key must have, 0 if it must be absent, or NO_REVISION.
+            CompareAndSet uses this field too.
+        presence: Whether the key must exist: EITHER, ABSENT or PRESENT.
+        level: The level of a read, which is never 0. `bound_ms` and `or_linearizable` qualify it.
+        range: The range of a SCAN (starting at its `from`), a range delete, TAKE, CONFIRM or MIRROR_STEP.
+        limit: The most items that a SCAN or TAKE returns.
+        keys_only: Whether a SCAN omits the values.
+        among: In a hashed namespace, a filter on the keys in `range`, by their names without the hash. None
+            selects all keys.
+        meaning: 0, CACHED or REMOVAL. A TXN has 0 if none of its steps has a meaning.
+        feature: Data that only the feature serving the operation reads. TAKE, CONFIRM and MIRROR_STEP have
+            the tuple of the same name. A SCAN may have an encoded search, by which the shard filters its
+            page. A DEVICE_CALL and the GET of a device have a `DeviceCall`.
+        ends_with_revision: Whether a COMPARE_AND_SET writes the new revision into the end of its value, which
+            then has at least 4 bytes.
+        many: The columns of a GET_MANY or PUT_MANY.
+        leaves_tombstone: Whether the DELETE of one key leaves a tombstone.
     """
 
     sequence: int
@@ -209,7 +220,7 @@ class Op(Struct, frozen=True, gc=False):
         return self.feature.consumer if isinstance(self.feature, Take | Confirm) else 0
 
     def keys(self) -> tuple[bytes, ...]:
-        """The keys that it names, in order, each once; empty for ranges."""
+        """Returns the distinct keys that the operation names, in order. A range operation names none."""
         if self.txn is not None:
             compares, then, otherwise = self.txn
             named = [compare.key for compare in compares]
@@ -221,7 +232,7 @@ class Op(Struct, frozen=True, gc=False):
         return (self.key,) if self.range is None else ()
 
     def span(self) -> KeyRange:
-        """The range that contains everything it touches. It must lie in one shard."""
+        """Returns the range that contains every key the operation touches. It must lie in one shard."""
         if self.range is not None:
             return self.range
         keys = self.keys()
@@ -230,7 +241,7 @@ class Op(Struct, frozen=True, gc=False):
         return KeyRange(keys[0], keys[-1] + b"\0")
 
     def weight(self) -> int:
-        """The most keys that applying it may touch. This counts against ENTRY_KEYS_MAX."""
+        """Returns the most keys that the operation may touch, which count against ENTRY_KEYS_MAX."""
         if self.kind == TXN:
             return max(1, len(self.keys()))
         if self.many is not None:
@@ -242,7 +253,7 @@ class Op(Struct, frozen=True, gc=False):
 
 
 def row_count(ops: Sequence[Op]) -> int:
-    """How many operations these are to their callers: each row of columns is one."""
+    """Returns the number of operations as callers see it, counting each item of a GetMany or PutMany."""
     count = len(ops)
     for op in ops:
         if (many := op.many) is not None:

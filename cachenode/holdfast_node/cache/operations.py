@@ -56,7 +56,7 @@ _unpack = HEADER.unpack_from
 _pack = HEADER.pack
 _NOT_FOUND = OpResult()
 _RAISED = tuple(min(before + 1, RECENCY_MAX) for before in range(256))
-"""The recency of a key that is written again, by its recency before."""
+"""The new recency of a key that is overwritten, indexed by its old recency."""
 
 
 # What a step decides about its key: (the result, the kind of event or 0 if nothing changes, the new record or
@@ -72,7 +72,7 @@ def _refused(reason: Reason, message: str, revision: int = 0, field: str = "") -
 
 
 def _condition(op: Op, old: bytes | None) -> Decision | None:
-    """The refusal of a write whose condition does not hold; None: it holds."""
+    """Returns the refusal for a write whose condition fails, or None if the condition holds."""
     present: int = 0 if old is None else _unpack(old)[1]
     if op.presence == ABSENT and old is not None:
         return _refused(Reason.CONDITION_FAILED, "the key exists", present)
@@ -85,7 +85,7 @@ def _condition(op: Op, old: bytes | None) -> Decision | None:
 
 
 def _put(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
-    """Put and CompareAndSet."""
+    """Decides the outcome of a Put or a CompareAndSet."""
     if op.presence or op.if_revision != NO_REVISION:
         refusal = _condition(op, old)
         if refusal is not None:
@@ -111,7 +111,7 @@ def _delete(op: Op, old: bytes | None, _: int, revision: int) -> Decision:
 
 
 def integer_of(value: bytes) -> int | None:
-    """None: it is not the decimal text of an int64."""
+    """Parses the value as a decimal int64, or returns None if it is not one."""
     return number if _INTEGER.match(value) and INT64_MIN <= (number := int(value)) <= INT64_MAX else None
 
 
@@ -150,7 +150,7 @@ def _get(_: Op, old: bytes | None, stamp_ms: int, __: int) -> Decision:
 
 
 def found(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpResult:
-    """The result of a Get."""
+    """Returns the result of a Get for this record."""
     if record is None:
         return _NOT_FOUND
     _, revision, deadline_ms = _unpack(record)
@@ -222,7 +222,7 @@ def _delete_range(space: Keyspace, op: Op) -> OpResult:
 
 
 def _selected_keys(space: Keyspace, op: Op) -> tuple[list[tuple[bytes, bytes]], bytes]:
-    """The first keys that a range delete is about, and where the next page starts; b'': there is none."""
+    """Returns the first keys that a range delete selects, and the next page's start, or b'' at the end."""
     span, among = op.range, op.among
     assert span is not None, "only deletes of a range come here"
     selected: list[tuple[bytes, bytes]] = []
@@ -244,21 +244,24 @@ def holds(compare: Compare, record: bytes | None) -> bool:
 
 
 def branch(space: Keyspace, txn: Transaction) -> tuple[Op, ...]:
-    """The steps that the compares of a transaction choose now."""
+    """Returns the steps that a transaction's compares would select now."""
     succeeds = all(holds(compare, space.pages.get(compare.key)) for compare in txn.compares)
     return txn.then if succeeds else txn.otherwise
 
 
 def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
-    """The steps that a write would take now, by its conditions: itself, a branch of a Txn, or none."""
+    """Returns the steps that a write would execute now: itself, a branch of a Txn, or none if it fails.
+
+    Only its conditions are considered.
+    """
     record_of = space.pages.get
     steps = (op,) if op.txn is None else branch(space, op.txn)
-    firsts = {step.key: step for step in reversed(steps)}  # later steps find another record
+    firsts = {step.key: step for step in reversed(steps)}  # Later steps see a modified record.
     return () if any(_condition(step, record_of(key)) for key, step in firsts.items()) else steps
 
 
 def expire_named(space: Keyspace, op: Op) -> None:
-    """Expires those of the operation's keys that are due, as the operation itself would."""
+    """Expires the operation's keys that are due, as executing the operation would."""
     record_of, keys = space.pages.get, op.keys()
     if due := [key for key in keys if (record := record_of(key)) is not None and space.is_due(record)]:
         space.expire(due)
@@ -341,7 +344,7 @@ def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpRe
 
 
 def _found_many(records: Iterable[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
-    """The result of a GetMany. It ends like a page of a scan, with the value that reaches the size."""
+    """Returns the result of a GetMany. Like a scan page, it ends with the value that reaches the limit."""
     revisions, values, ttls = [], [], []
     room = limits.SCAN_BYTES_MAX
     for record in records:
@@ -371,7 +374,7 @@ def scan(
     among: KeyRange | None = None,
     now_ms: int = 0,
 ) -> Page:
-    """Keys of [start, end) in order.
+    """Returns a page of the keys in [start, end), in order.
 
     The page ends after `items_max` items, or with the item that reaches `bytes_max` of values.
     """
@@ -394,7 +397,10 @@ def scan(
 
 
 def _next_among(place: bytes, among: KeyRange, end: bytes) -> bytes:
-    """Where the next page starts. It names no key outside of `among`, which the caller may not read."""
+    """Returns the start of the next page.
+
+    It reveals no key outside `among`, because the caller may not read such keys.
+    """
     unit, key = place[:HASH_BYTES], place[HASH_BYTES:]
     found = unit + max(key, among.start) if key < among.start or key in among else prefix_end(unit)
     return b"" if end and found >= end else found

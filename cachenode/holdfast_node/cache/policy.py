@@ -25,7 +25,7 @@ from holdfast_node.limits import (
 )
 
 RETRY_AFTER_MS = 5000
-"""About the time in which the planner moves a replica away."""
+"""The retry delay when a node is full: roughly the time the planner needs to move a replica away."""
 
 
 class Eviction(IntEnum):
@@ -53,20 +53,24 @@ NO_SIZE: Final = Size()
 BYTES, KEYS = UNITS = range(2)
 """Positions in a Size."""
 LIMIT_FIELDS: Final = ("limits.bytes", "limits.keys")
-"""By unit: the field that a refusal names."""
+"""The field that a refusal names, indexed by BYTES or KEYS."""
 
 
 class Consumer(NamedTuple):
-    """Somebody for whom each shard of a namespace keeps a change queue.
+    """A reader of changes, for which each shard of a namespace keeps a change queue.
 
     Attributes:
-        id: never reused. Only `bytes_max`, and `copy_number` with `copies`, may change under one id.
-        prefix, hash_bytes: it gets the keys whose places have this prefix after so many bytes.
-        stores: it writes to a database. So it gets only writes and removals, and no cached values.
-        copies: it first gets the keys that exist.
-        bytes_max: of its queue in one shard, counted as the keys are.
-        starts_over: a full queue is dropped, and the keys are copied again. False: writes are refused.
-        copy_number: when it grows, the keys are copied again.
+        id: An ID that is never reused. Only `bytes_max`, and `copy_number` together with `copies`, may change
+            under one ID.
+        prefix: The prefix of the keys that the consumer receives.
+        hash_bytes: The number of bytes in a place that precede the prefix.
+        stores: Whether the consumer writes to a database. If so, it receives only writes and removals, and no
+            cached values.
+        copies: Whether the consumer first receives the existing keys.
+        bytes_max: The size limit of its queue in one shard, counted in the same way as keys.
+        starts_over: If true, a full queue is dropped and the keys are copied again. If false, a full queue
+            refuses writes.
+        copy_number: A counter that is raised to have the keys copied again.
     """
 
     id: int
@@ -95,13 +99,13 @@ class Consumer(NamedTuple):
 
 
 class Role(IntEnum):
-    """As holdfast.v1.Mirror.Role."""
+    """The role of a namespace in a mirror. The values match holdfast.v1.Mirror.Role."""
 
     NONE, FOLLOWING, PROMOTING, PROMOTED, LEASED, SUPERSEDED = range(6)
 
 
 class Mirror(NamedTuple):
-    """The part that a namespace has in a mirror, as holdfast.v1.Mirror."""
+    """The mirror setting of a namespace. The fields match holdfast.v1.Mirror."""
 
     role: int = 0
     peer: str = ""
@@ -112,24 +116,27 @@ class Mirror(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether only the source adds and removes its keys."""
+        """Whether the namespace is a copy, whose keys only its source adds and removes."""
         return self.role in (Role.FOLLOWING, Role.PROMOTING)
 
     @property
     def source(self) -> tuple[int, int]:
-        """Identifies the pages of a mirror. The revisions of two sources cannot be compared."""
+        """The identity of the source that sends the pages.
+
+        The revisions of two sources cannot be compared.
+        """
         return self.incarnation, self.consumer_id
 
     def ends_watches(self, before: Mirror) -> bool:
-        """Whether the keys get another writer, or other revisions, by the change from `before`."""
+        """Returns whether the change from `before` gives the keys a new writer or new revisions."""
         return self.is_copy != before.is_copy or self.role == Role.SUPERSEDED != before.role
 
     def after_loss(self) -> Mirror:
-        """For a namespace that was restored or recovered."""
+        """Returns the setting after a restore or recovery, which breaks a mirror that is following."""
         return self._replace(is_broken=self.role == Role.FOLLOWING)
 
     def refusal_text(self) -> str:
-        """Why writes are refused."""
+        """Returns the message that explains why writes are refused."""
         if self.role == Role.FOLLOWING:
             return f"the namespace is a mirror: write to its primary, {self.peer}"
         if self.role == Role.PROMOTING:
@@ -154,7 +161,7 @@ class Mirror(NamedTuple):
         return cls(*(getattr(message, name) for name in cls._fields))
 
     def __repr__(self) -> str:
-        """A part of a state's digest, so a role is always a number."""
+        """Formats the setting with its role as a number, because the text is part of a state's digest."""
         return f"Mirror{(int(self.role), *self[1:])}"
 
 
@@ -162,17 +169,18 @@ NO_MIRROR: Final = Mirror()
 
 
 class Policy(NamedTuple):
-    """Bounds of one shard's state.
+    """The limits and settings of one shard's state.
 
     Attributes:
-        budget_bytes: for its keys, counted as len(key) + len(value) + 64.
-        eviction: what happens to a write that does not fit.
-        history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
-        limit: for all shards of the namespace together; 0: none.
-        slice: this shard's part of each limit that is set (slices/). The budget is not above it.
-        epoch: its settings are from metadata of at least this epoch. A policy of an earlier epoch cannot
-            replace it.
-        queue_bytes_max: what the memory of the nodes allows each queue; 0: no bound.
+        budget_bytes: The size limit of the shard's keys, each counted as len(key) + len(value) + 64.
+        eviction: What happens to a write that does not fit.
+        history_events: The most events to keep for watchers. The oldest are dropped first.
+        history_bytes: The size limit of those events.
+        limit: The limits for all shards of the namespace together, where 0 means no limit.
+        slice: This shard's share of each limit that is set (quotas/slices/). The budget never exceeds it.
+        epoch: The settings come from metadata of at least this epoch, so a policy of an earlier epoch cannot
+            replace them.
+        queue_bytes_max: The size that the nodes' memory allows each queue, or 0 if there is no such bound.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
@@ -187,14 +195,17 @@ class Policy(NamedTuple):
     mirror: Mirror = NO_MIRROR
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
-        """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""
+        """Returns the policy with a new slice, capped by the limits, and a budget capped by that slice."""
         granted = Size(*map(min, sizes, self.limit))
         if self.limit.bytes:
             return self._replace(slice=granted, budget_bytes=max(1, min(budget_bytes, granted.bytes)))
         return self._replace(slice=granted)
 
     def refusal_text(self, unit: int, used: int) -> str:
-        """Why a namespace that never evicts refuses a write. used: by all its shards."""
+        """Returns the message with which a full namespace that never evicts refuses a write.
+
+        `used` is the usage of all its shards.
+        """
         name = Size._fields[unit]
         return (
             f"the namespace holds {used} {name} and its limit is {self.limit[unit]} {name}, so the write does"
@@ -203,7 +214,7 @@ class Policy(NamedTuple):
         )
 
     def problem(self) -> str:
-        """Why the policy is invalid; '' if it is valid."""
+        """Returns why the policy is invalid, or '' if it is valid."""
         if not 1 <= self.budget_bytes < 2**63:
             return f"budget_bytes is {self.budget_bytes}; it must be at least 1"
         if not 0 <= self.history_events <= HISTORY_EVENTS_MAX:
@@ -218,16 +229,20 @@ class Policy(NamedTuple):
 
 
 class MemoryBound(NamedTuple):
-    """What the memory and the disks of its nodes allow a shard. process/memory_keeper.py decides it.
+    """The bounds that its nodes' memory and disks put on a shard, set by process/memory_keeper.py.
 
     Attributes:
-        budget_bytes, history_bytes: as in Policy; None: no bound.
-        is_paused: writes wait, because a node has no memory for more entries until it has taken a snapshot.
-        why: the budget is bounded, for callers.
-        queue_bytes: for each change queue; None: no bound.
-        why_no_growth: too many disks are full for any write that adds something; for callers.
-        is_by_disk: a disk bounds the budget of a shard that evicts, and not memory.
-        why_no_overwrites: as `why_no_growth`, because a node has no memory for values that compress worse.
+        budget_bytes: A cap on the policy's budget, or None.
+        history_bytes: A cap on the policy's history size, or None.
+        is_paused: Whether writes must wait, because a node has no memory for more entries until it has taken
+            a snapshot.
+        why: The message that tells callers why the budget is capped.
+        queue_bytes: A cap on the size of each change queue, or None.
+        why_no_growth: The message for callers when too many disks are full to accept any write that adds
+            data.
+        is_by_disk: Whether a disk, rather than memory, caps the budget of a shard that evicts.
+        why_no_overwrites: The message for callers when a node has no memory for values that compress worse
+            than the current ones.
     """
 
     budget_bytes: int | None = None
@@ -240,11 +255,11 @@ class MemoryBound(NamedTuple):
     why_no_overwrites: str = ""
 
     def refusal(self) -> HoldfastError:
-        """For writes that do not fit the bounded budget."""
+        """Returns the error for a write that does not fit the capped budget."""
         return error(Reason.OUT_OF_SPACE, self.why_no_overwrites or self.why, retry_after_ms=RETRY_AFTER_MS)
 
     def explained(self, refusal: OpResult) -> OpResult:
-        """The refusal with its true cause: the state knows only its budget."""
+        """Returns the refusal with its real cause, because the state knows only about its budget."""
         if refusal.error == Reason.OUT_OF_SPACE and not refusal.field:  # a field names a namespace's limit
             return replace(refusal, message=self.why, retry_after_ms=RETRY_AFTER_MS)
         return refusal
@@ -254,7 +269,10 @@ UNBOUNDED = MemoryBound()
 
 
 def eviction_cause(policy: Policy, budget_bytes: int, bound: MemoryBound, held: Size) -> str:
-    """Why a state with this policy has evicted keys. budget_bytes: of its namespace. held: what is left."""
+    """Returns the name of the limit that made a state with this policy evict keys.
+
+    `budget_bytes` is the budget that the namespace sets, and `held` is what the shard still holds.
+    """
     if policy.limit.keys and held.keys * policy.budget_bytes >= held.bytes * policy.slice.keys:
         return "limits.keys"
     if policy.limit.bytes and policy.budget_bytes >= policy.slice.bytes:
@@ -265,7 +283,7 @@ def eviction_cause(policy: Policy, budget_bytes: int, bound: MemoryBound, held: 
 
 
 def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
-    """What a shard's state should have: its namespace's policy, within the bound and with this slice."""
+    """Returns the policy that a shard should have: its namespace's, capped and with this slice."""
     if bound.budget_bytes and bound.budget_bytes < policy.budget_bytes:
         policy = policy._replace(budget_bytes=bound.budget_bytes)
     if bound.history_bytes and bound.history_bytes < policy.history_bytes:

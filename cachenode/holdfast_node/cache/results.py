@@ -16,10 +16,14 @@ from msgspec import Struct
 
 
 class Page(NamedTuple):
-    """A page of a scan. next: the start of the next page, empty after the last. keys_only: values are b''.
+    """A page of a scan. With `keys_only`, its values are b''.
 
-    A search for devices adds its tally. The bytes that it has examined count as if they were returned, so
-    that a response holds only a few searches. is_count: the search has asked only for the tally.
+    Attributes:
+        next: The start of the next page, or empty after the last page.
+        device_tally: The tally of a device search.
+        examined_bytes: The bytes that a search has examined. They count as if they were returned, so that a
+            response holds only a few searches.
+        is_count: Whether the search requested only the tally.
     """
 
     items: tuple[Item, ...]
@@ -34,7 +38,10 @@ ANY_NUMBER, SAME_NUMBER, NO_ROW = range(3)
 
 
 class QueuedChange(NamedTuple):
-    """As holdfast.v1.Change. marks: the first six fields of `Marks` in queues/marks.py."""
+    """A change in a queue, like holdfast.v1.Change.
+
+    `marks` holds the first six fields of `Marks` in queues/marks.py.
+    """
 
     kind: int
     key: bytes
@@ -47,7 +54,7 @@ class QueuedChange(NamedTuple):
 
 
 class QueueFigures(NamedTuple):
-    """As holdfast.v1.QueueFigures, of one shard or of several."""
+    """The stats of a consumer's queue in one or more shards, like holdfast.v1.QueueFigures."""
 
     consumer: int
     keys: int = 0
@@ -59,7 +66,7 @@ class QueueFigures(NamedTuple):
     copying_shards: int = 0
 
     def plus(self, other: QueueFigures) -> QueueFigures:
-        """The statistics of the shards of both."""
+        """Returns the combined stats of both sets of shards."""
         return QueueFigures(
             self.consumer,
             self.keys + other.keys,
@@ -73,7 +80,7 @@ class QueueFigures(NamedTuple):
 
 
 class ChangePage(NamedTuple):
-    """As holdfast.v1.ChangePage."""
+    """The page of changes that a Take returns, like holdfast.v1.ChangePage."""
 
     changes: tuple[QueuedChange, ...]
     span: KeyRange
@@ -90,7 +97,7 @@ class TxnOutcome(NamedTuple):
 
 
 class ManyResults(NamedTuple):
-    """As holdfast.v1.ManyResults."""
+    """The results of a GetMany or PutMany as columns, like holdfast.v1.ManyResults."""
 
     revisions: Sequence[int]
     values: Sequence[bytes] = ()
@@ -102,22 +109,23 @@ class OpResult(Struct, frozen=True, gc=False):
     """The result of one operation.
 
     Attributes:
-        error: 0, or the holdfast.errors.Reason. Every error means that nothing has changed, except
-            PREVIOUS_NOT_KEPT: then the write took effect when it was sent first.
-        revision: as holdfast.v1.Result.revision; with CONDITION_FAILED the key's present revision.
-        value: Get: the value. With return_previous: the previous value. None: there is none.
-        number: Increment: the sum.
-        ttl_ms: Get: remaining time to live, 0 = does not expire.
-        deleted: Delete: keys deleted.
-        more: paged delete: there may be more keys.
-        page: Scan.
-        txn: Txn.
-        message: explains `error` to a person.
-        field: INVALID and failed steps: the field at fault, dotted.
-        retry_after_ms: BUSY: when to retry.
-        next: with `more`, if known: the start of the next page.
-        changes: Take.
-        many: GetMany and PutMany.
+        error: The holdfast.errors.Reason, or 0 on success. Every error means that nothing has changed, except
+            PREVIOUS_NOT_KEPT, which means that the write took effect when it was first sent.
+        revision: The same as holdfast.v1.Result.revision. With CONDITION_FAILED, it is the key's current
+            revision.
+        value: The value of a Get, or the previous value with return_previous, or None if there is none.
+        number: The sum of an Increment.
+        ttl_ms: The remaining TTL that a Get found, or 0 if the key does not expire.
+        deleted: The number of keys that a Delete removed.
+        more: Whether a paged delete may have more keys to remove.
+        page: The page of a Scan.
+        txn: The outcome of a Txn.
+        message: A human-readable explanation of `error`.
+        field: The dotted path of the field at fault, for INVALID and for failed steps.
+        retry_after_ms: How long to wait before retrying after BUSY.
+        next: The start of the next page, if `more` is set and the start is known.
+        changes: The page of a Take.
+        many: The results of a GetMany or PutMany.
     """
 
     error: int = 0
@@ -138,11 +146,11 @@ class OpResult(Struct, frozen=True, gc=False):
 
 
 RESULT_BYTES: Final = 24
-"""About what a result takes in a response besides its value."""
+"""The approximate size of a result in a response, excluding its value."""
 
 
 def size_of(result: OpResult) -> int:
-    """About how many bytes the result takes in a response."""
+    """Returns the approximate size of the result in a response."""
     size = RESULT_BYTES + len(result.value or b"") + len(result.message)
     if (page := result.page) is not None:
         items = sum([RESULT_BYTES + len(item.key) + len(item.value) for item in page.items])

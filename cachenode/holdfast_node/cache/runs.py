@@ -27,7 +27,7 @@ Writes = Sequence[Op | DecodeError]
 
 
 def apply(space: Content, sessions: Sessions, run: Run, ops: Writes) -> Sequence[OpResult]:
-    """The result of each write. ops: the run's operations, decoded."""
+    """Applies a run, whose decoded operations are `ops`, and returns the result of each write."""
     session_id = run.session
     if run.author:
         first = len(space.history.events)
@@ -56,7 +56,7 @@ def _apply_in_order(
 ) -> list[OpResult]:
     """Applies the writes that are new and in time. A retried write gets its recorded result.
 
-    keyed: the bytes of the writes, if they have idempotency keys.
+    If the writes have idempotency keys, `keyed` holds their bytes.
     """
     stamp_ms, is_keyed = space.stamp_ms, bool(keyed)
     latest_ms = stamp_ms + (limits.IDEMPOTENCY_RECORD_MS if is_keyed else limits.NOT_AFTER_AHEAD_MS_MAX)
@@ -86,7 +86,7 @@ def _apply_in_order(
 
 
 def _apply_rows(space: Content, sessions: Sessions, session: Session, rows: Columns) -> OpResult:
-    """Applies each row of a PutMany as a put with its own sequence."""
+    """Applies each item of a PutMany as a put with its own sequence number."""
     if space.level >= IDEMPOTENCY_LEVEL:
         rows = with_ttl_checks(rows)
     ttls = rows.ttls or repeat(0)

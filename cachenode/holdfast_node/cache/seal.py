@@ -23,9 +23,9 @@ from holdfast_node.limits import KEY_BYTES_MAX, SEAL_REPLICAS_MAX, SEAL_SOURCES_
 
 
 class Target(NamedTuple):
-    """A group that takes over the keys of [start, end). An empty end: to the last key.
+    """A group that takes over the keys of [start, end). An empty `end` means no upper bound.
 
-    The first of `replicas` should lead.
+    The first of `replicas` should become the leader.
     """
 
     group: int
@@ -34,7 +34,7 @@ class Target(NamedTuple):
     replicas: tuple[int, ...]
 
     def problem(self) -> str:
-        """Why the target is invalid; '' if it is valid."""
+        """Returns why the target is invalid, or '' if it is valid."""
         if not self.group:
             return "a target's group is 0"
         if max(len(self.start), len(self.end)) > KEY_BYTES_MAX:
@@ -68,7 +68,7 @@ class Seal(NamedTuple):
     ahead_ms: int = 0
 
     def problem(self) -> str:
-        """Why the seal is invalid; '' if it is valid."""
+        """Returns why the seal is invalid, or '' if it is valid."""
         if not self.plan:
             return "plans are numbered from 1"
         if not 1 <= len(self.targets) <= SEAL_TARGETS_MAX:
@@ -112,7 +112,7 @@ class Sealed:
     ahead_ms: int = field(default=0, repr=False)  # earlier releases compare the repr
 
     def seal(self) -> Seal:
-        """The content of its entry."""
+        """Returns the content of the entry that sealed the state."""
         return Seal(self.plan, self.decides, self.targets, self.others, self.ahead_ms)
 
 
@@ -127,10 +127,7 @@ class SealState:
         self.max_aborted_plan = max_aborted_plan
 
     def seal(self, seal: Seal, position: tuple[int, int]) -> str:
-        """Applies a Seal. Retrying it changes nothing.
-
-        position: index and term of the entry.
-        """
+        """Applies a Seal whose entry has the index and term in `position`. Retrying it changes nothing."""
         if self.sealed is not None:
             return "" if self.sealed.plan == seal.plan else f"sealed by plan {self.sealed.plan}"
         if seal.plan <= self.max_aborted_plan:

@@ -1,19 +1,19 @@
-"""Exactly-once writes: which writes of a session took effect, and their results.
+"""Makes writes exactly-once, by recording which writes of a session took effect and their results.
 
-A write has the identity (session, sequence) for ever. If it arrives again, it gets the recorded result. If
-another operation uses the same sequence, it is refused SEQUENCE_REUSED. Refused writes leave no record, so
-they can be retried.
+A write is permanently identified by (session, sequence). If it arrives again, it gets the recorded result. If
+another operation uses the same sequence number, it is refused with SEQUENCE_REUSED. Refused writes leave no
+record, so they can be retried.
 
 Invariants:
-- A record is kept until the group's clock has passed its not_after, or the client's mark its sequence. After
-  either, the sequence can never execute again: it is TOO_LATE, or below the mark.
+- A record is kept until the group's clock has passed its not_after, or the client's mark has passed its
+  sequence number. After either, the write can never execute again: it is TOO_LATE, or below the mark.
 - A session's mark is kept until the clock has passed every not_after that the session has sent.
-- The table is bounded in bytes. While it is full, writes with a session are refused BUSY.
+- The table is bounded in bytes. While it is full, writes with a session are refused with BUSY.
 
-In the session of a user's idempotency keys, each attempt has a not_after of its own. There a record is kept
-for a fixed time, which outlasts all attempts. A jump of the clocks does not count towards it.
+In the session for a user's idempotency keys, each attempt has its own not_after. A record there is kept for a
+fixed time, which outlasts all attempts. A clock jump does not count towards that time.
 
-Writes with an empty session id have no records: a retry would take effect again.
+Writes with an empty session ID have no records, so a retry would take effect again.
 """
 
 from __future__ import annotations
@@ -41,17 +41,18 @@ from holdfast_node.limits import (
 OWN, FROZEN, SHARED = 0, 1, 2
 """Who else reads the records of a session: no one, images of this state, or another state."""
 IDEMPOTENT = b"\0idemkey"
-"""Begins the sessions of idempotency keys. Only nodes may use them."""
+"""The ID prefix of the sessions for idempotency keys. Only nodes may use these sessions."""
 _SWEEP_MS = 250
 
 
-# A write that took effect: (check, not_after, revision, outcome). The outcome is None if it is the revision
-# only. It is a plain tuple because the garbage collector stops tracking those without an outcome.
+# A write that took effect: (check, not_after, revision, outcome). The outcome is None if the result has only
+# a revision. This is a plain tuple, because the garbage collector then stops tracking records without an
+# outcome.
 Applied = tuple[int, int, int, OpResult | None]
 
 
 def value_bytes(result: OpResult | None) -> int:
-    """Bytes of the values in a result."""
+    """Returns the total size of the values in a result."""
     if result is None:
         return 0
     held = 0 if result.value is None else len(result.value)
@@ -65,7 +66,7 @@ def _step_count(records: Iterable[Applied]) -> int:
 
 
 def not_kept(revision: int) -> OpResult:
-    """The answer to a retried write whose values are no longer kept."""
+    """Returns the result for a retried write whose values are no longer kept."""
     return OpResult(
         int(Reason.PREVIOUS_NOT_KEPT),
         revision,
@@ -74,12 +75,15 @@ def not_kept(revision: int) -> OpResult:
 
 
 def is_below_mark(reason: int, message: str) -> bool:
-    """Whether a write was refused for the session's mark. In all releases only the message shows that."""
+    """Returns whether a write was refused for being below the session's mark.
+
+    Only the message shows this, in all releases.
+    """
     return reason == Reason.SEQUENCE_REUSED and " is below " in message
 
 
 def with_ttl_checks(rows: Columns) -> Columns:
-    """The rows of a PutMany as they are recorded from feature level 5 on."""
+    """Returns the columns of a PutMany with checks that cover the TTLs, as used from feature level 5."""
     extras = map(_ttl_check, rows.ttls) if rows.ttls else repeat(_ttl_check(0))
     return replace(rows, checks=list(map(xor, rows.checks, extras)))
 
@@ -89,7 +93,10 @@ def _ttl_check(ttl_ms: int) -> int:
 
 
 def _was_row(op: Op, check: int) -> bool:
-    """Whether a put was first a row of a PutMany. Below level 5, that check covers only key and value."""
+    """Returns whether a put was first sent within a PutMany.
+
+    Below level 5, the check of such a put covers only its key and value.
+    """
     rest = check ^ zlib.crc32(op.key + op.value)
     is_plain = op.if_revision == NO_REVISION and not (op.presence or op.return_previous or op.meaning)
     return op.kind == PUT and (not rest or (is_plain and rest == _ttl_check(op.ttl_ms)))
@@ -114,7 +121,7 @@ class Session:
         self.shared = OWN
 
     def shared_copy(self) -> Session:
-        """The same records for another state. The dict is shared until one of the two changes."""
+        """Returns a copy for another state. The two share their dict of records until one changes it."""
         other = Session(self.session_id)
         other.applied, other.mark, other.until, other.values = (
             self.applied,
@@ -126,7 +133,7 @@ class Session:
         return other
 
     def shifted(self, shift_ms: int) -> Session:
-        """The same records for another state, with every not_after `shift_ms` later."""
+        """Returns a copy for another state, with every not_after moved `shift_ms` later."""
         other = self.shared_copy()
         if shift_ms:
             other.until += shift_ms
@@ -157,14 +164,14 @@ class Session:
         self.shared = OWN
 
     def writable(self) -> dict[int, Applied]:
-        """The records, for changes. They are copied first if others may be reading them."""
+        """Returns the records for modification, after copying them if others may be reading them."""
         if self.shared:
             self.applied = self.applied.copy()
             self.shared = OWN
         return self.applied
 
     def answer(self, op: Op, check: int, stamp_ms: int) -> OpResult | None:
-        """The answer to a retried operation; None: the operation is new."""
+        """Returns the result for a retried operation, or None if the operation is new."""
         if op.sequence < self.mark:
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),
@@ -193,7 +200,7 @@ class Sessions:
         self.table: dict[bytes, Session] = {}
         self.idempotent: set[bytes] = set()  # the sessions of idempotency keys
         self.byte_count = 0
-        # Of the transactions in the records. Their results take room in a snapshot.
+        # The number of transaction steps in the records. Their results take up space in a snapshot.
         self.step_count = 0
         self.record_count = 0
         # (stamp, session), a heap. The stamp is never later than the session's `until`. It says when to check
@@ -213,11 +220,11 @@ class Sessions:
         return f"<Sessions sessions={len(self.table)} records={self.record_count} bytes={self.byte_count}>"
 
     def is_full(self) -> bool:
-        """Whether new records have to wait."""
+        """Returns whether the table is too full to accept new records."""
         return self.byte_count >= limits.REPEAT_TABLE_BYTES_MAX
 
     def sampled_ends_ms(self, every: int) -> list[int]:
-        """When records of idempotency keys expire: the last of each full group of so many in a session."""
+        """Returns the expiry time of one in `every` records, from each session for idempotency keys."""
         return [
             not_after
             for session in self._of_idempotency_keys(every)
@@ -225,7 +232,10 @@ class Sessions:
         ]
 
     def with_expired_keys(self, stamp_ms: int, records_min: int) -> list[bytes]:
-        """The sessions of idempotency keys with at least so many records, of which a run would drop some."""
+        """Returns the idempotency sessions that have at least `records_min` records, some of them expired.
+
+        A run in such a session would drop the expired records.
+        """
         found = []
         for session in self._of_idempotency_keys(records_min):
             _, not_after, _, _ = next(iter(session.applied.values()))
@@ -238,9 +248,9 @@ class Sessions:
         return [session for session in large if session.session_id in self.idempotent]
 
     def open(self, session_id: bytes, answered_below: int, until: int, stamp_ms: int) -> Session:
-        """The session of a run. Raises its mark and drops records that are answered or expired.
+        """Returns a run's session, after raising its mark and dropping answered or expired records.
 
-        until: the latest not_after of the run's operations.
+        `until` is the latest not_after of the run's operations.
         """
         session = self.table.get(session_id)
         if session is None:
@@ -259,9 +269,9 @@ class Sessions:
         return session
 
     def open_idempotent(self, session_id: bytes, until: int, stamp_ms: int) -> Session:
-        """As `open`, but it drops records only now and then.
+        """Returns a session for idempotency keys. Unlike `open`, it drops records only now and then.
 
-        A dict finds its first entry by walking over the dropped ones, and this one may have very many.
+        A dict finds its first entry by walking over the deleted ones, and this dict may have very many.
         """
         session = self.table.get(session_id)
         if session is None or session.until // _SWEEP_MS != until // _SWEEP_MS:
@@ -272,8 +282,8 @@ class Sessions:
     def record(self, session: Session, op: Op, check: int, result: OpResult, keyed_until: int) -> None:
         """Records a write that took effect.
 
-        keyed_until: when the record ends, if the write has an idempotency key; otherwise 0. Only the table
-        limits the values of such a session.
+        If the write has an idempotency key, `keyed_until` is the time at which its record expires, and
+        otherwise it is 0. The values of such a session are limited only by the size of the table.
         """
         kept: OpResult | None = None
         if (op.kind != PUT or result.value is not None) and result != OpResult(revision=result.revision):
@@ -296,7 +306,7 @@ class Sessions:
         self.record_count += 1
 
     def skip_if_jump(self, step_ms: int) -> None:
-        """The stamp advances. Records of idempotency keys move with a long step, which may take no time."""
+        """Extends the records of idempotency keys if the stamp jumps, since no real time may have passed."""
         if step_ms > IDEMPOTENCY_STEP_MS_MAX:
             self.table.update({name: self.table[name].shifted(step_ms) for name in self.idempotent})
 
@@ -319,7 +329,7 @@ class Sessions:
             )
 
     def shared_copy(self) -> Sessions:
-        """The table for another state. Takes time for the number of sessions."""
+        """Returns a copy of the table for another state, in time proportional to the number of sessions."""
         other = Sessions()
         other.table = {name: session.shared_copy() for name, session in self.table.items()}
         other.byte_count, other.record_count = self.byte_count, self.record_count
@@ -329,7 +339,7 @@ class Sessions:
 
     @staticmethod
     def joined(parts: Sequence[tuple[Sessions, int]]) -> Sessions:
-        """The tables of several sources as one. Each source's times move later by its `shift_ms`.
+        """Merges the tables of several sources, moving each source's times later by its `shift_ms`.
 
         The result may exceed the table's bound. Then new writes with a session wait, as they do whenever it
         is full.
@@ -353,9 +363,9 @@ class Sessions:
         return whole
 
     def restore(self, session_id: bytes, mark: int, until: int) -> Session:
-        """The session of a restore, created with its first part.
+        """Returns a session that is being restored from a snapshot, creating it for its first part.
 
-        Raises ValueError if the parts differ.
+        Raises ValueError if its parts disagree.
         """
         session = self.table.get(session_id)
         if session is None:
@@ -366,7 +376,7 @@ class Sessions:
         return session
 
     def restore_record(self, session: Session, sequence: int, applied: Applied) -> None:
-        """Adds a record of a restore. Raises ValueError if it exists."""
+        """Adds a record from a snapshot. Raises ValueError if the record already exists."""
         if sequence in session.applied:
             raise ValueError("a session contains a sequence twice")
         session.applied[sequence] = applied

@@ -13,14 +13,14 @@ _IMAGE_HEAD_BYTES = 4096
 _STEP_DISK_BYTES = 32
 _PAGE_DISK_BYTES = 40
 _PAGE_MEMORY_BYTES = 450
-"""Its objects, and its part of the allocator's gaps."""
+"""The memory overhead of a page: its objects, and its share of the allocator's gaps."""
 _EVICTION_KEY_BYTES = 20
-"""Besides the copy of the key."""
+"""The memory that a key takes in the eviction queues, in addition to the copy of the key."""
 _OUTSIDE_MEMORY_BYTES, _OUTSIDE_DISK_BYTES = 120, 7
 
 
 class Sizes:
-    """A view of one state: `State.sizes`."""
+    """The memory and disk estimates for one state, as returned by `State.sizes`."""
 
     __slots__ = ("_sessions", "_space")
 
@@ -47,7 +47,10 @@ class Sizes:
 
     @property
     def packed_bytes(self) -> int:
-        """The memory that they really take. Any replica may become the leader, and keep eviction queues."""
+        """The memory that the keys, tombstones and queues really take.
+
+        It includes eviction queues, because any replica may become the leader and keep them.
+        """
         space = self._space
         queued_bytes = 0
         if space.policy.eviction.evicts:
@@ -57,7 +60,7 @@ class Sizes:
 
     @property
     def unpacked_bytes(self) -> int:
-        """The memory that they would take in release 0.5.0."""
+        """The memory that the keys, tombstones and queues would take in release 0.5.0."""
         space = self._space
         deadlines_bytes = space.pages.deadlines.count * limits.DEADLINE_MEMORY_BYTES
         return deadlines_bytes + sum(
@@ -66,7 +69,7 @@ class Sizes:
 
     @property
     def disk_bytes(self) -> int:
-        """The most that a snapshot takes for everything but the history."""
+        """An upper bound on the size of a snapshot, excluding the history."""
         sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
         sessions += self._sessions.step_count * _STEP_DISK_BYTES
         keys = self._disk_bytes(self._space.pages) + self._disk_bytes(self._space.tombstones)
@@ -78,9 +81,10 @@ class Sizes:
         return sum(map(self._disk_bytes, self._queue_parts()))
 
     def _disk_bytes(self, pages: Pages) -> int:
-        """Compression does not count, because overwrites must find room even if they compress worse.
+        """Returns an upper bound on the size of these pages in a snapshot.
 
-        A record's header and the tags of a key take at most 24 bytes. One more is for the chunks.
+        Compression is ignored, because overwrites must fit even if they compress worse. A record's header and
+        the tags of a key take at most 24 bytes, and one more byte allows for the chunks.
         """
         as_records = pages.byte_count - pages.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
         if self._space.level < PAGES_LEVEL:
@@ -91,7 +95,7 @@ class Sizes:
 
     @property
     def history_disk_bytes(self) -> int:
-        """The most that it takes for the history, without the events of a split that are not filtered yet."""
+        """An upper bound on the history's size in a snapshot, excluding a split's unfiltered events."""
         history = self._space.history
         return history.byte_count - history.event_count * (limits.EVENT_OVERHEAD_BYTES - 32)
 
@@ -106,6 +110,9 @@ def _unpacked_bytes(pages: Pages) -> int:
 
 
 def _packed_bytes(pages: Pages, more_bytes: int = 0) -> int:
-    """Never more than in release 0.5.0, so that whatever fitted there still fits."""
+    """Estimates the memory of these pages, capped at the figure for release 0.5.0.
+
+    Whatever fitted in that release therefore still fits.
+    """
     more_bytes += pages.page_count * _PAGE_MEMORY_BYTES + pages.outside_count * _OUTSIDE_MEMORY_BYTES
     return min(pages.stored_bytes + more_bytes, _unpacked_bytes(pages))

@@ -63,7 +63,7 @@ _SEAL_COMMANDS = (commands.SEAL, commands.ABORT, commands.UNSEAL)
 
 
 class Record(NamedTuple):
-    """A key's present value. deadline_ms: by the group's clock, 0 = does not expire."""
+    """A key's current value. `deadline_ms` is on the group's clock, or 0 if the key does not expire."""
 
     value: bytes
     revision: int
@@ -86,7 +86,7 @@ class State:
 
     @classmethod
     def restored(cls, builder: Builder) -> State:
-        """The state from a finished builder, which must not be used afterwards. O(1)."""
+        """Returns the state from a finished builder, in constant time. The builder must not be used again."""
         builder.finish()
         state = cls()
         state._space = builder.space
@@ -112,16 +112,16 @@ class State:
     ) -> list[Sequence[OpResult]]:
         """Applies one entry and returns the results of each run's operations, in order.
 
-        SEAL, ABORT and UNSEAL return one run with one result: error 0, or CONDITION_FAILED with a message if
-        the command was refused and changed nothing.
+        SEAL, ABORT and UNSEAL return one run with one result. Its error is 0, or CONDITION_FAILED with a
+        message if the command was refused and changed nothing.
 
         Args:
-            entry: its bytes.
-            decoded: the same entry, if this replica has proposed it. Saves work and changes nothing.
-            position: the entry's index and term, which a seal records.
+            entry: The encoded entry.
+            decoded: The same entry in decoded form, if this replica proposed it. It only saves work.
+            position: The entry's index and term, which a seal records.
 
         Raises:
-            UnknownEntryError: nothing was applied.
+            UnknownEntryError: The entry cannot be decoded. Nothing was applied.
         """
         sealed = self._seal_state.sealed
         opened = decoded or commands.decode_entry(entry)
@@ -166,7 +166,7 @@ class State:
         return results
 
     def apply_entry(self, entry: bytes, position: tuple[int, int]) -> list[Sequence[OpResult]]:
-        """As `apply`, for an entry that was not decoded before."""
+        """Decodes and applies an entry, and returns the results of each run."""
         return self.apply(entry, None, position)
 
     def _apply_frozen(
@@ -227,7 +227,6 @@ class State:
 
     @property
     def policy(self) -> Policy:
-        """The shard's policy."""
         return self._space.policy
 
     @property
@@ -237,12 +236,11 @@ class State:
 
     @property
     def sessions(self) -> Sessions:
-        """The session table. Only for reading."""
+        """The session table, which callers must not modify."""
         return self._sessions
 
     @property
     def key_count(self) -> int:
-        """Keys held."""
         return self._space.pages.key_count
 
     @property
@@ -251,54 +249,57 @@ class State:
         return self._space.pages.byte_count
 
     def used(self) -> Size:
-        """The bytes and keys held."""
+        """Returns the bytes and the number of keys that the shard holds."""
         return self._space.used()
 
     def granted(self) -> Size:
-        """The shard's slice of each limit of its namespace; without a limit, the usage."""
+        """Returns the shard's slice of each namespace limit, or its usage where there is no limit."""
         return self._space.granted()
 
     def growth(self, ops: Sequence[Op]) -> estimates.Growth:
-        """What these writes would add if they were applied now."""
+        """Estimates what these writes would add if they were applied now."""
         return estimates.growth(self._space, ops)
 
     def answer_bytes(self, op: Op) -> int:
-        """Bytes of the values that a write would return if it were applied now."""
+        """Returns the total size of the values that a write would return if it were applied now."""
         return estimates.answer_bytes(self._space, op)
 
     def refuses_all(self, ops: Sequence[Op]) -> bool:
-        """Whether it is certain that none of these writes would fit if they were applied now."""
+        """Returns whether it is certain that none of these writes would fit if they were applied now."""
         return not self.policy.eviction.evicts and estimates.none_fits(self._space, ops)
 
     @property
     def sizes(self) -> Sizes:
-        """What it takes in memory and on disk."""
+        """Estimates of the state's size in memory and on disk."""
         return Sizes(self._space, self._sessions)
 
     @property
     def pinned_bytes(self) -> int:
-        """The most memory that its images hold in pages that were replaced since."""
+        """An upper bound on the memory that unreleased images hold in pages that have been replaced."""
         return sum([image.pinned_bytes for image in self._freezes])
 
     @property
     def queues(self) -> Mapping[int, ChangeQueue]:
-        """By the id of the consumer. Only for reading."""
+        """The change queues by consumer ID, which callers must not modify."""
         return self._space.queues
 
     def queue_figures(self, span: KeyRange = EVERYWHERE, now_ms: int = 0) -> tuple[QueueFigures, ...]:
-        """What waits for each consumer. span: of the shard. now_ms: the group's time; 0: the last stamp."""
+        """Returns the stats of each consumer's queue.
+
+        `span` is the shard's range, and `now_ms` is the group's time, or 0 to use the last stamp.
+        """
         space = self._space
         return tuple(
             each.figures(space.pages, span, now_ms or space.stamp_ms) for each in space.queues.values()
         )
 
     def has_missed(self, consumer: str, key: bytes, revision: int) -> bool:
-        """`ChangeQueue.has_missed` of the consumer with this name."""
+        """Returns whether the named consumer may never receive the key's write of this revision."""
         queues = (queue for queue in self._space.queues.values() if queue.consumer.name == consumer)
         return all(queue.has_missed(self._space.pages, self._space.lost, key, revision) for queue in queues)
 
     def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
-        """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
+        """Returns the `ChangeQueue.verdict` on a write for each consumer that stores the key, by name."""
         return {
             queue.consumer.name: queue.verdict(self._space.pages, key, revision)
             for queue in self._space.storing(key)
@@ -306,20 +307,23 @@ class State:
 
     @property
     def mirrored(self) -> MirrorState:
-        """How far the pages of a mirror have come."""
+        """The shard's mirroring progress."""
         return self._space.mirrored
 
     def served_as(self, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> mirror_state.Served:
-        """What the namespace's part in a mirror makes of a read of this shard, whose range is `span`."""
+        """Returns the level and age of a read in a mirror, its error, or None on a primary.
+
+        `span` is the shard's range.
+        """
         return mirror_state.served_as(self._space, span, now_ms, level, bound_ms)
 
     def refuses_writes_at(self, stamp_ms: int) -> bool:
-        """Whether another cluster takes the namespace's writes at this time, or may do so."""
+        """Returns whether writes are refused at this time, because another cluster may be accepting them."""
         return self._space.refuses_writes_at(stamp_ms)
 
     @property
     def capacity_bytes(self) -> int:
-        """About the size at which keys are evicted. 0: they never are."""
+        """The approximate size at which keys are evicted, or 0 if they never are."""
         policy = self._space.policy
         if not policy.eviction.evicts:
             return 0
@@ -329,7 +333,7 @@ class State:
 
     @property
     def sealed(self) -> Sealed | None:
-        """The seal under which the state is frozen; None: it is not."""
+        """The seal under which the state is frozen, or None if it is not sealed."""
         return self._seal_state.sealed
 
     @property
@@ -338,13 +342,13 @@ class State:
         return self._seal_state.max_aborted_plan
 
     def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
-        """Whether keys must be evicted, now or if so much were added."""
+        """Returns whether keys must be evicted, either now or after this much growth."""
         if self._seal_state.sealed is not None:
             return False
         return self._space.over_budget(more_bytes, more_keys) and self._space.policy.eviction.evicts
 
     def wants_touch(self) -> bool:
-        """Whether samples of reads are needed, because eviction is near."""
+        """Returns whether reads should be sampled, because the shard will soon have to evict keys."""
         if self.sealed is not None:
             return False
         policy = self._space.policy
@@ -356,18 +360,21 @@ class State:
 
     @property
     def pages(self) -> Pages:
-        """The records of the keys, even if they have expired. Only for reading."""
+        """The records of all keys, including expired ones. Callers must not modify them."""
         return self._space.pages
 
     def next_deadline(self) -> int | None:
-        """The earliest deadline, at which an expire entry is needed."""
+        """Returns the earliest deadline of a key that needs an expire entry, if there is one."""
         deadlines = self._space.pages.deadlines
         deadline_ms = deadlines.earliest() if deadlines.count and self._seal_state.sealed is None else None
         mirror = self._space.policy.mirror
         return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
 
     def next_expiry(self) -> int | None:
-        """As `next_deadline`, but also for the records of idempotency keys, which age only in short steps."""
+        """Returns when the next expire entry is needed, for keys or for the records of idempotency keys.
+
+        Those records age only when the stamp advances in short steps.
+        """
         deadline_ms = self.next_deadline()
         if not self._sessions.idempotent or self.sealed is not None:
             return deadline_ms
@@ -375,15 +382,15 @@ class State:
         return min(step_ms, deadline_ms or step_ms)
 
     def middle_key(self) -> bytes | None:
-        """A key that about halves the bytes. None: there are fewer than two keys."""
+        """Returns a key that roughly halves the bytes, or None if there are fewer than two keys."""
         return self._space.pages.middle_key()
 
     def removals(self) -> tuple[int, int]:
-        """How many keys this object has evicted, and how many have expired."""
+        """Returns how many keys this object has evicted, and how many it has expired."""
         return self._space.evicted_total, self._space.expired_total
 
     def stats(self) -> dict[str, int]:
-        """Counts for metrics.
+        """Returns the counts for metrics.
 
         The totals count from the start of this process and are not part of the state.
         """
@@ -404,17 +411,17 @@ class State:
     # ---- reads -----------------------------------------------------------------------------------------
 
     def read(self, op: Op, hide_expired_at: int = 0, now_ms: int = 0) -> OpResult:
-        """Serves a Get, Scan or Take from the present state.
+        """Serves a Get, Scan or Take from the current state.
 
-        hide_expired_at: keys whose deadline is at or before this time are hidden.
-        now_ms: the group's time, from which the time to live counts; 0: the last stamp.
+        Keys whose deadline is at or before `hide_expired_at` are hidden. TTLs count from `now_ms`, which is
+        the group's time, or from the last stamp if that is 0.
         """
         if op.kind == TAKE:
             return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
 
     def read_bytes(self, op: Op, hide_expired_at: int) -> int:
-        """The size of the values that a Get or GetMany asks for. 0 for a page."""
+        """Returns the size of the values that a Get or GetMany requests, or 0 for a Scan or Take."""
         return sum(
             len(record) - HEADER_BYTES
             for record in (() if op.kind == TAKE else self._space.pages.get_all(op.keys()))
@@ -422,11 +429,11 @@ class State:
         )
 
     def has_tombstone(self, key: bytes) -> bool:
-        """Whether an absent key is known to have been deleted on purpose."""
+        """Returns whether an absent key is known to have been deleted on purpose."""
         return self._space.tombstones.get(key) is not None
 
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
-        """Whether these reads may return a key whose deadline is at or before `due_ms`."""
+        """Returns whether these reads may see a key whose deadline is at or before `due_ms`."""
         space = self._space
         for op in ops:
             if op.kind == SCAN:
@@ -438,7 +445,7 @@ class State:
         return False
 
     def get(self, key: bytes) -> Record | None:
-        """One key's present value."""
+        """Returns a key's current value, revision and deadline, or None if it is absent."""
         record = self._space.pages.get(key)
         if record is None:
             return None
@@ -446,16 +453,16 @@ class State:
         return Record(record[HEADER_BYTES:], revision, deadline_ms)
 
     def expected_steps(self, op: Op) -> tuple[Op, ...]:
-        """The steps that a write would take if it were applied now."""
+        """Returns the steps that a write would execute if it were applied now."""
         return operations.expected_steps(self._space, op)
 
     def size_of(self, key: bytes) -> int:
-        """What a key counts for against the budget; 0: it does not exist."""
+        """Returns the size of a key against the budget, or 0 if it does not exist."""
         record = self._space.pages.get(key)
         return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
 
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
-        """`size_of` each key."""
+        """Returns the size of each key against the budget, with 0 for an absent key."""
         return [
             0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
             for key, record in zip(keys, self._space.pages.get_all(keys), strict=True)
@@ -471,7 +478,10 @@ class State:
         *,
         hide_expired: bool = False,
     ) -> Page:
-        """A page of keys of [start, end). hide_expired: without those that only wait for their removal."""
+        """Returns a page of the keys in [start, end).
+
+        `hide_expired` omits expired keys that have not been removed yet.
+        """
         hide_at = self.stamp_ms if hide_expired else 0
         return operations.scan(self._space, start, end, limit, max_bytes, keys_only, hide_at)
 
@@ -483,36 +493,35 @@ class State:
         return self._space.history.oldest_revision
 
     def events_after(self, revision: int) -> Iterator[Event]:
-        """The events of later revisions. Raises CompactedError if some are no longer kept."""
+        """Returns the events after `revision`. Raises CompactedError if some are no longer kept."""
         return self._space.history.after(revision)
 
     def history(self) -> list[Piece]:
-        """All events that are kept, at this moment. Those of each key are in their order."""
+        """Returns a copy of all retained events. The events of each key are in order."""
         own, *closed = self._space.history.pieces()
         return [piece for line in (*closed, own) for piece in line]
 
     def resume(self, group: int, revision: int, own_group: int) -> int | RemainingEvents:
-        """Where a watch at (group, revision) continues. This is the state of group `own_group`.
+        """Returns where a watch at (group, revision) resumes. `own_group` is this state's group.
 
-        Returns a revision for `events_after`; or, if that group's history ended in a merge, the rest of it,
-        whose `then` is the next point to ask for. Raises CompactedError if later events are gone or the group
-        is not known.
+        The result is a revision for `events_after`. If the history of `group` ended in a merge, the result is
+        instead the rest of that history, whose `then` is the next point to request. Raises CompactedError if
+        later events are gone or the group is not known.
         """
         return self._space.history.resume(group, revision, own_group)
 
     @property
     def keep_events(self) -> bool:
-        """Whether events are kept for take_events: somebody watches."""
+        """Whether events are collected for `take_events`, because there are watchers."""
         return self._space.new_events is not None
 
     @keep_events.setter
     def keep_events(self, keep: bool) -> None:
-        """Whether events are collected for `take_events`, because there are watchers."""
         if keep != self.keep_events:
             self._space.new_events = [] if keep else None
 
     def take_events(self) -> list[Event]:
-        """The events since the last call. Call it after every `apply` while `keep_events` is set."""
+        """Returns and clears the new events. Call it after every `apply` while `keep_events` is set."""
         new_events = self._space.new_events
         if not new_events:
             return []
@@ -522,9 +531,10 @@ class State:
     # ---- reshapes ---------------------------------------------------------------------------------------
 
     def cut(self, start: bytes, end: bytes, source: int) -> State:
-        """The initial state of the target for [start, end). This is the sealed state of group `source`.
+        """Returns the initial state of the target for [start, end). This state must be sealed.
 
-        Takes time for the number of pages, sessions and events. This state can still be read and frozen.
+        `source` is this state's group. The cost depends on the number of pages, sessions and events. This
+        state can still be read and frozen afterwards.
         """
         assert self.sealed is not None, "targets start from a sealed state"
         part = State()
@@ -536,10 +546,10 @@ class State:
     def joined(
         states: Sequence[State], groups: Sequence[int], policy: Policy, spans: Sequence[KeyRange] = ()
     ) -> State:
-        """The initial state of a merge's target, from the sealed states of these groups, in key order.
+        """Returns the initial state of a merge's target, from the sealed states of these groups.
 
-        Takes time for the number of pages, sessions and events, and for the session records whose times
-        move. Raises ValueError if the keys are in another order.
+        The states must be in key order, or this raises ValueError. The cost depends on the number of pages,
+        sessions and events, and on the session records whose times move.
         """
         assert all(state.sealed is not None for state in states), "targets start from sealed states"
         whole = State()
@@ -549,7 +559,7 @@ class State:
         return whole
 
     def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:
-        """The initial state of a group that a recovery makes from this one, and the steps that fill it.
+        """Returns the initial state of a group recovered from this one, and the steps that fill it.
 
         Its keys of [start, end) have `revision`, and it has no history. A retried write is still recognised.
         """
@@ -558,9 +568,9 @@ class State:
         return new, handover.copy_steps(self._space, new._space, start, end, revision)
 
     def free(self, count: int) -> bool:
-        """Drops about `count` keys, events or records of a state that is no longer used. True: some are left.
+        """Drops about `count` keys, events or records of an unused state, and returns whether more remain.
 
-        What it shares with other states remains there.
+        Data that it shares with other states stays available to them.
         """
         left = self._space.pages.free(count)
         for queue in self._space.queues.values():
@@ -572,9 +582,9 @@ class State:
     # ---- images ----------------------------------------------------------------------------------------
 
     def freeze(self) -> Image:
-        """An image of the present state, to be released.
+        """Returns an image of the current state, which the caller must release.
 
-        Takes time for the number of pages and sessions.
+        The cost depends on the number of pages and sessions.
         """
         return Image(self._space, self._sessions, self._seal_state, self._freezes)
 
@@ -583,9 +593,9 @@ class State:
         return Builder()
 
     def digest(self) -> str:
-        """SHA-256 over the logical state, in hexadecimal.
+        """Returns the SHA-256 of the logical state, in hexadecimal.
 
-        Takes a few us a key. For large shards use an image's `digest_steps`.
+        This takes a few microseconds per key, so use an image's `digest_steps` for large shards.
         """
         image = self.freeze()
         try:

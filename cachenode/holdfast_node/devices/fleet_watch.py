@@ -20,9 +20,9 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.rpc.prefix.watch import Rewrite
 
 QUIET_S: Final = 1.0
-"""Contacts advance the point all the time. Without a change, it is sent at most once in this time."""
+"""The shortest interval between responses without changes. Device contacts advance the point constantly."""
 SLICE_BYTES: Final = 16 * limits.KIB
-"""Other work runs after so many bytes of events."""
+"""How many bytes of events are converted before other work gets to run."""
 RESPONSE_BYTES: Final = limits.MIB
 _WRONG_POINT: Final = "must be `point` of an earlier watch of this fleet: same cluster, namespace and prefix"
 _COMPACTED: Final = (
@@ -37,7 +37,10 @@ async def watch_fleet(
     watch_prefix: Callable[[cache_pb2.WatchPrefixRequest, Call, Rewrite], Awaitable[None]],
     now: Callable[[], float],
 ) -> None:
-    """Raises the HoldfastError that ends the call. The advice of WatchPrefix would name what this lacks."""
+    """Streams the changes of a fleet's documents, and raises the HoldfastError that ends the call.
+
+    Some errors of WatchPrefix are reworded, because their advice names options that WatchFleet lacks.
+    """
     try:
         point = base64.b64decode(request.point, validate=True)
     except ValueError:
@@ -92,7 +95,7 @@ async def _convert(events: Events) -> None:
 
 
 def _change_field(event: cache_pb2.Event) -> bytes:
-    """A response with only this change. Empty if the document is the same."""
+    """Encodes a response with only this change, or returns b'' if the document is unchanged."""
     if event.kind == cache_pb2.Event.KIND_TOUCHED:
         return b""
     before = event.previous if event.HasField("previous") else None

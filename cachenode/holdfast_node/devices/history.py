@@ -1,4 +1,4 @@
-"""Devices.History: the changed fields of a document, in steps that do not block the node."""
+"""Serves Devices.History, which lists a document's changed fields, in steps that do not block the node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ WRITES_A_TURN: Final = 20
 async def device_history(
     request: pb.DevicesHistoryRequest, call: Call, store: ClusterStore, key_history: Handler
 ) -> pb.DevicesHistoryResponse:
-    """key_history: the handler of Cache.History. Raises HoldfastError."""
+    """Returns the recent changes of a device's fields, or raises HoldfastError.
+
+    `key_history` is the handler of Cache.History.
+    """
     if request.section not in ("", *SECTIONS):
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
     if request.limit > CHANGES_MAX:

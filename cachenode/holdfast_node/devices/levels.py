@@ -1,7 +1,7 @@
 """Serves Devices.Get at the read levels SESSION, BOUNDED and ANY.
 
-Invariant: nothing is written on the strength of such a read. A Get that must write is served LINEARIZABLE:
-a fetch, and the first one of a copied document, which fixes its version.
+Invariant: no write is based on such a read. A Get that must write is served as LINEARIZABLE. That applies to
+a fetch, and to the first Get of a copied document, which fixes its version.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from holdfast_node.requests.request import Asked, for_gets
 
 
 def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
-    """How fresh the document must be. Raises INVALID or BAD_TOKEN."""
+    """Returns the read options that say how fresh the document must be. Raises INVALID or BAD_TOKEN."""
     try:
         level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
     except DecodeError as problem:
@@ -41,7 +41,10 @@ def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
 async def get(
     store: ClusterStore, request: pb.DevicesGetRequest, asked: Asked, mirror: Mirror
 ) -> pb.DevicesGetResponse:
-    """mirror: the part that the namespace has in one, as far as this node knows."""
+    """Reads a device's document at the requested level.
+
+    `mirror` is the namespace's mirror setting, as far as this node knows it.
+    """
     if asked.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
         value, revision = await store.read_at(request.device.encode(), asked, mirror)
         document = Document(request.device, value, revision, store.now_ms, store.home)

@@ -33,17 +33,21 @@ from holdfast_node.rpc.cache.device_operations import LABELS
 log = logging.getLogger(__name__)
 
 PREPARED_MAX: Final = 256
-"""Of a node: under way, and computed in one pass of its loop. Further updates wait in the service's queue."""
+"""The most prepared updates that a node has in flight, and computes in one pass of its loop.
+
+Further updates wait in the service's queue.
+"""
 CHECKED_MAX: Final = 64
-"""The same for updates that are checked against a schema."""
+"""The lower limit that replaces PREPARED_MAX for updates that are checked against a schema."""
 
 
 class NodeUpdates:
-    """What the frames of a node share.
+    """Tracks the prepared updates of all frames on a node.
 
     Attributes:
-        under_way: the prepared updates that have no outcome yet, by namespace and key.
-        computed: in this pass of the event loop, including the updates that were then left to the service.
+        under_way: The prepared updates that have no outcome yet, by namespace and key.
+        computed: The number of updates computed in this pass of the event loop, including updates that were
+            then left to the service.
     """
 
     def __init__(self) -> None:
@@ -51,7 +55,7 @@ class NodeUpdates:
         self.computed = 0
 
     def may_check(self, rules: str) -> bool:
-        """Whether there is time to check the present update against this schema."""
+        """Returns whether there is time to check the current update against this schema."""
         return (
             len(self.under_way) < CHECKED_MAX and self.computed <= CHECKED_MAX and not schema.is_slow(rules)
         )
@@ -61,11 +65,11 @@ class NodeUpdates:
 
 
 class PreparedUpdate(Struct):
-    """Implements `Prepared`.
+    """A device update that has been turned into a compare-and-set. It implements `Prepared`.
 
     Attributes:
-        has_changed: the response needs the revision of the write.
-        then: of the one update that waits for it.
+        has_changed: Whether the document changed, so that the response needs the write's revision.
+        then: The callback of the one update that waits for this one.
     """
 
     updater: FrameUpdater
@@ -89,7 +93,7 @@ class PreparedUpdate(Struct):
 
 
 class FrameUpdater:
-    """Implements `Updater`."""
+    """Prepares the device updates of one frame. It implements `Updater`."""
 
     def __init__(
         self, context: NodeContext, service: DevicesService, node: NodeUpdates, frame: Batch
@@ -159,7 +163,7 @@ class FrameUpdater:
 
 
 def _is_ordinary(request: DevicesUpdateRequest) -> bool:
-    """Whether it is a small first attempt that asks for no more than the usual response."""
+    """Returns whether the request is a small first attempt that needs only the usual response."""
     has_options = (
         request.waited_ms or request.with_documents or request.with_token or request.HasField("connection")
     )

@@ -8,7 +8,7 @@ from holdfast_node.cache.results import Page
 
 
 def searched_page(query: bytes, page: Page, now_ms: int, key_offset: int) -> Page:
-    """The page with only the devices that the search finds, and their tally. It is a shard's `FilterPage`."""
+    """Returns the page with only the matching devices, and their tally. This is a shard's `FilterPage`."""
     search, items = Search(query), page.items
     found = search.run(items, now_ms, search.limit, key_offset)
     return Page(

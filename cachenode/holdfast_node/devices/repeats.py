@@ -1,4 +1,4 @@
-"""Handles the writes that the retry policy of a gRPC client sends again by itself, with the same bytes.
+"""Handles writes that a gRPC client's retry policy resends automatically, with the same bytes.
 
 Invariant: such a retry is served only if it cannot count twice. Any other write tells the policy not to
 retry, so that its caller sees the first error.
@@ -19,25 +19,28 @@ from holdfast_node.rpc import errors
 
 METHODS: Final = frozenset(("Update", "Sync", "Delete", "Import"))
 ASSUMED_WAIT_MS: Final = 45_000
-"""A retry does not say how old its first attempt is. The policy of service_config.json ends after 10 s."""
+"""The assumed age of a retry's first attempt, which the retry does not state.
+
+The policy in service_config.json gives up after 10 s.
+"""
 
 
 def lacking_field(request: Any) -> str:
-    """What the request would need to be safe to retry; empty: nothing."""
+    """Returns the field that the request would need to be safe to retry, or '' if it is safe."""
     match request:
         case pb.DevicesDeleteRequest():
             return "" if request.created_ms else "created_ms"
         case pb.DevicesSyncRequest():
             is_harmless = not request.reported
         case pb.DevicesUpdateRequest():
-            is_harmless = request.HasField("connection")  # notes are numbered
+            is_harmless = request.HasField("connection")  # Connection notes are numbered.
         case _:
             is_harmless = request.dry_run
     return "" if is_harmless or request.request_id else "request_id"
 
 
 def accept(request: Any) -> None:
-    """Makes a retry look like one that its caller has declared. Raises INVALID if it is not safe."""
+    """Marks an automatic retry as if its caller had declared it. Raises INVALID if it is not safe."""
     if field := lacking_field(request):
         why = (
             "the gRPC client is retrying this write automatically, and an earlier attempt may have taken"
@@ -49,7 +52,7 @@ def accept(request: Any) -> None:
 
 
 def status_of(request: Any, call: Call, problem: HoldfastError) -> StatusError:
-    """The status of a failed write. Its outcome covers the earlier attempts of the policy."""
+    """Returns the gRPC status of a failed write. Its outcome covers the policy's earlier attempts too."""
     code = errors.code_of(problem)
     if call.is_repeated and problem.reason is not Reason.INVALID:
         problem = problem.under(Outcome.UNKNOWN)
@@ -57,5 +60,5 @@ def status_of(request: Any, call: Call, problem: HoldfastError) -> StatusError:
 
 
 def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:
-    """As `done`, for a write."""
+    """Passes a write's outcome to `done`, after converting a HoldfastError to its status."""
     done(status_of(request, call, outcome) if isinstance(outcome, HoldfastError) else outcome)

@@ -1,4 +1,7 @@
-"""Who may call which method: a permission on the key of a document, or DEVICE for the caller's own."""
+"""Authorizes calls of Devices.
+
+A caller needs a permission on the document's key, or DEVICE for its own document.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ from holdfast_node.requests.caller import Caller
 
 
 def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool:
-    """Raises HoldfastError. Returns whether the caller is only let in as the device."""
+    """Checks the caller's permissions, and returns whether it is admitted only as the device.
+
+    Raises HoldfastError if the call is denied.
+    """
     act = f"Devices/{method}"
     grants = caller.grants(act)
     named = getattr(request, "selection", request)
@@ -37,14 +43,14 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
 
 
 def only_observes(caller: Caller, namespace: str, device: str) -> bool:
-    """Whether the caller may read the document, but could not sync for the device."""
+    """Returns whether the caller may read the document, but could not sync for the device."""
     grants = caller.grants("Devices/Watch")
     may_read, may_write = (device.encode().startswith(prefixes) for prefixes in grants.to_keys(namespace))
     return may_read and not may_write and not grants.is_device_in(namespace)
 
 
 def _beyond_a_device(method: str, request: Any) -> str:
-    """What the request names that a device may not use; empty: nothing."""
+    """Returns the part of the request that a device may not use, or '' if there is none."""
     if method == "Update" and request.HasField("connection"):
         return "connection"
     if method == "Update" and request.HasField("row"):

@@ -6,21 +6,25 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 VALID_S: Final = 0.5
-"""From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
+"""How long a schema is cached, from the start of its read.
+
+SetSchema waits this long before it responds, so that no node still uses the old schema.
+"""
 
 
 class Schemas:
-    """The text of each namespace's schema; empty if it has none."""
+    """A cache of each namespace's schema text, which is empty if the namespace has no schema."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._known: dict[str, tuple[float, str]] = {}  # with the start of the read
+        self._known: dict[str, tuple[float, str]] = {}  # Each text has the time at which its read began.
         self._renewing: set[str] = set()
 
     def peek(self, namespace: str) -> str | None:
-        """Returns the schema. None: leave the call to someone who can read it.
+        """Returns the cached schema, or None if the call must go to code that can read the schema.
 
-        One caller is sent to do that early. Otherwise all calls would wait whenever the schema expires.
+        One caller gets None before the schema expires. Otherwise all calls would have to wait whenever it
+        expires.
         """
         if (known := self._known.get(namespace)) is None or (age_s := self._now() - known[0]) >= VALID_S:
             return None
@@ -30,7 +34,7 @@ class Schemas:
         return known[1]
 
     def get(self, namespace: str) -> str | None:
-        """Returns the schema. None: read it, and call `put`."""
+        """Returns the cached schema, or None if the caller must read it and call `put`."""
         return None if namespace in self._renewing else self.peek(namespace)
 
     def put(self, namespace: str, text: str, read_at: float) -> None:

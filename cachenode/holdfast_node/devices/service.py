@@ -47,23 +47,24 @@ from holdfast_node.shard.origin import Origin
 REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
 PAUSE_S_MAX: Final = 3.0
-"""Of an open watch, while the queue is full."""
+"""The longest pause of an open watch while the queue is full."""
 BEHIND_LOCKS_MAX: Final = 512
-"""Calls that wait for another one to the same device. Beyond it: BUSY."""
+"""The most calls that may wait for another call to the same device. Further calls get BUSY."""
 _WITH_TOKENS: Final = frozenset(("Get", "Update", "Delete"))
 
 Finish = Callable[[Any, Origin | None], None]
-"""Receives the response or an exception, and the origin of the latest answer about the device's key."""
+"""A callback for the response or exception, and the origin of the latest result for the device's key."""
 
 
 class _DeviceLock(asyncio.Lock):
     calls = 0
-    """That hold it or wait for it. `locked` is false while the lock passes to the next in line."""
+    """The number of calls that hold the lock or wait for it.
+
+    `locked` cannot show this, because it is false while the lock passes to the next waiter.
+    """
 
 
 class DevicesService:
-    """See the module docstring."""
-
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
         self.schemas = schemas.Schemas(context.now)
@@ -78,7 +79,10 @@ class DevicesService:
         core.metadata_listeners.add(self._forget_deleted_namespaces)
 
     def _forget_deleted_namespaces(self) -> None:
-        """A queue that still has calls finishes them, because they and its timer refer to it."""
+        """Drops the schemas, bridge runs and queues of deleted namespaces.
+
+        A queue that still has calls finishes them, because they and its timer refer to it.
+        """
         names, runs = self._core.namespaces, self._shared.runs
         self.schemas.keep_only(names)
         for name in runs.keys() - names.keys():
@@ -88,7 +92,7 @@ class DevicesService:
                 del self._queues[name, callers]
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the methods that both the main port and the device port serve."""
         queued = methods.UNARY.keys() - {"SetSchema"}
         quick: dict[str, QuickHandler] = {
             name: partial(self._enter_write if name in repeats.METHODS else self._enter, name)
@@ -103,7 +107,10 @@ class DevicesService:
         ]
 
     def history_methods(self, key_history: Handler) -> list[Method]:
-        """What only the main port serves: a history names users. key_history: serves Cache.History."""
+        """Returns the History method, which only the main port serves because a history names users.
+
+        `key_history` is the handler of Cache.History.
+        """
 
         async def serve(request: pb.DevicesHistoryRequest, call: Call) -> pb.DevicesHistoryResponse:
             await self._context.formed()
@@ -114,13 +121,16 @@ class DevicesService:
         return methods_of(pb, "Devices", {"History": serve})
 
     async def close(self) -> None:
-        """Ends the calls that are left."""
+        """Cancels the remaining calls, and waits for them to end."""
         for task in self._tasks.values():
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _check(self, caller: Caller, method: str, request: Any) -> bool:
-        """Raises HoldfastError. Returns whether the caller is only let in as the device."""
+        """Validates and authorizes a request, and returns whether the caller is admitted only as a device.
+
+        Raises HoldfastError if the request is refused.
+        """
         context = self._context
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         checks.check_request(request)
@@ -133,7 +143,10 @@ class DevicesService:
         return is_device
 
     def names_of(self, namespace: str, level: int = DEVICES_LEVEL) -> tuple[str, ...]:
-        """What an operation of a frame may give as its namespace. Nothing, if that cannot keep devices."""
+        """Returns the names that a frame's operation may give as its namespace.
+
+        The result is empty if the namespace cannot hold devices.
+        """
         try:
             self._check_namespace(namespace, level)
         except HoldfastError:
@@ -141,11 +154,11 @@ class DevicesService:
         return "", namespace
 
     def is_writing(self, namespace: str, device: str) -> bool:
-        """Whether a call of this node is changing the device's document."""
+        """Returns whether a call on this node is changing the device's document."""
         return (namespace, device) in self._locks
 
     def _check_namespace(self, namespace: str, level: int) -> None:
-        """Raises INVALID if it cannot keep devices, or the cluster is below the feature level."""
+        """Raises INVALID if the namespace cannot hold devices, or the cluster is below the feature level."""
         if self._context.feature_level < level:
             raise messages.invalid(
                 "method", "needs a finished upgrade: `holdfast cluster upgrade` explains how"
@@ -159,7 +172,10 @@ class DevicesService:
             )
 
     def _clear(self, call: Call, method: str, request: Any) -> bool:
-        """As `_check`, but only the permissions. They are checked again if they change during the call."""
+        """Authorizes a call, and returns whether the caller is admitted only as the device.
+
+        The permissions are checked again if they change during the call.
+        """
         check = partial(authorize, call.caller, request.namespace, method, request)
         is_device = self._context.gate.is_active and check()
         call.clearance = call.caller.passed(check)
@@ -188,7 +204,7 @@ class DevicesService:
         self.enter(method, request, call, partial(_respond, done))
 
     def enter(self, method: str, request: Any, call: Call, done: Finish) -> None:
-        """Checks a call and queues it. Raises HoldfastError."""
+        """Checks a call and queues it. Raises HoldfastError if it is refused."""
         is_device = self._check(call.caller, method, request)
         if is_device or method == "Sync":
             queue = self._queue(request.namespace, "devices")
@@ -222,10 +238,13 @@ class DevicesService:
             self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
 
     async def _serve(self, queue: Queue, method: str, request: Any, done: Finish, ticket: Ticket) -> None:
-        """Ends by the call's deadline, even if its client has gone."""
+        """Runs a queued call and passes its outcome to `done`.
+
+        It ends by the call's deadline, even if the client has gone.
+        """
         store, is_device = None, False
         try:
-            # Again, because a permission may have been revoked while the call waited.
+            # Check again, because a permission may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
             is_device = self._clear(call, method, request)
             store = self.store(namespace, call)
@@ -254,11 +273,11 @@ class DevicesService:
             queue.leave(ticket)
 
     def store(self, namespace: str, call: Call) -> ClusterStore:
-        """The keys of a namespace, for a call whose permissions have been checked."""
+        """Returns access to a namespace's keys, for a call whose permissions have been checked."""
         return ClusterStore(self._shared, namespace, call, self.home(namespace))
 
     def home(self, namespace: str) -> Home:
-        """What the seals of its documents must name."""
+        """Returns the namespace's `Home`, which the seals of its documents must name."""
         context, space = self._context, self._core.namespaces.get(namespace)
         seals = context.feature_level >= VERSIONS_LEVEL
         consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
@@ -267,16 +286,19 @@ class DevicesService:
         return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored, is_plain)
 
     def _has_room_for_plain(self) -> bool:
-        """Plain documents count about twice as much, which must fill neither shards nor the disk."""
+        """Returns whether there is capacity to store documents in plain form.
+
+        They count about twice as much, which must fill neither the shards nor the disk.
+        """
         memory = self._core.agent.memory
         has_small_disk = memory.disk is not None and memory.disk.keys_bytes_max < 2 * memory.keys_bytes_max
         return self._core.metadata.splits_by_size and not has_small_disk
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
-        """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
+        """Adds the data's age to the response of a call that only read, and not from the primary.
 
-        An update that changes nothing here may change something there. A device must not stay with a
-        namespace that gets no more changes.
+        Raises READ_ONLY if the call needs the primary: an update that changes nothing here may change
+        something there, and a device must not stay with a namespace that gets no more changes.
         """
         if method in ("Update", "Import", "Delete") or (
             age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
@@ -286,7 +308,7 @@ class DevicesService:
             response.age_ms = age_ms
 
     def mirror_of(self, namespace: str) -> Mirror:
-        """The part that a namespace has in a mirror, as far as this node knows."""
+        """Returns the namespace's mirror setting, as far as this node knows it."""
         space = self._core.namespaces.get(namespace)
         return space.mirror if space else NO_MIRROR
 
@@ -297,7 +319,10 @@ class DevicesService:
     async def _run_alone(
         self, queue: Queue, ticket: Ticket, store: ClusterStore, method: str, request: Any
     ) -> Any:
-        """Saves conflicts between this node's calls for one device. Correctness does not need it."""
+        """Runs a write while holding the device's lock on this node.
+
+        This only avoids conflicts between the node's own calls; correctness does not depend on it.
+        """
         lock = self._locks[name := (request.namespace, request.device)]
         if must_wait := lock.calls > 0:
             queue.leave(ticket)  # one device must not hold up the next batch
@@ -329,7 +354,7 @@ class DevicesService:
     async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         await self._context.formed()
         self._check(call.caller, "Watch", request)
-        # Every device names a point, so none counts as resuming. It stays open through a split.
+        # Every device sends a point, so no watch counts as resuming. The watch stays open through a split.
         async with self._context.counted_watch(request.namespace, resumes=False):
             await self._follow(request, call)
 
@@ -354,7 +379,7 @@ class DevicesService:
             self._check(caller, "Watch", request)
             if is_first or response.point != request.since:
                 request.since, is_first, data = response.point, False, response.SerializeToString()
-                del response  # a slow client holds only what is counted
+                del response  # A slow client must hold only the memory that is accounted for.
                 await outbox.send(data)
 
         self._context.gate.listeners.add(check_again)

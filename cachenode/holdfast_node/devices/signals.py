@@ -26,12 +26,15 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBatch
 
 BEHIND_MS: Final = 3000
-"""Another node that cannot prove to be younger is left. A node of release 0.4.0 would only go silent."""
+"""The age above which a watch leaves another node, unless that node proves that it is fresher.
+
+A node of release 0.4.0 would only go silent.
+"""
 PROBE_S: Final = 5.0
 
 
 class Signal(asyncio.Event):
-    """Is set after each change of the key. is_over: no longer."""
+    """An event that is set after each change of a key. Once `is_over` is true, it reports no more changes."""
 
     is_over = False
 
@@ -41,14 +44,17 @@ class Signal(asyncio.Event):
 
 
 class Signals:
-    """The signals of a node."""
+    """Opens signals for keys, on a local replica if possible and otherwise on another node."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
 
     def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
-        """The signal fires once it is in place. Raises HoldfastError."""
+        """Opens a signal for a key, which first fires once it is in place.
+
+        Raises HoldfastError if no replica can provide it.
+        """
         context, units = self._context, self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         found = context.routing.locate(namespace, place)
@@ -62,7 +68,7 @@ class Signals:
         return self._local(found, place)
 
     def _at_another_node(self, entry: MapEntry) -> _Remote:
-        """Raises HoldfastError."""
+        """Returns a stream to a reachable replica of the shard, or raises HoldfastError if there is none."""
         context = self._context
         if refusal := context.cut_off_refusal(entry):
             raise refusal

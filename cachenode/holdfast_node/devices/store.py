@@ -1,4 +1,7 @@
-"""The keys of a namespace as one call of Devices sees them: `holdfast._shared.documents.store.Store`."""
+"""Gives one call of Devices access to a namespace's keys.
+
+It implements `holdfast._shared.documents.store.Store`.
+"""
 
 from __future__ import annotations
 
@@ -36,21 +39,24 @@ from holdfast_node.requests.request import Asked, for_gets
 from holdfast_node.shard.origin import Origin
 
 RUN_VALID_S, RUN_PATIENCE_S, RUN_RETRY_S = 0.5, 1.0, 5.0
-"""The key of the bridge may be in another shard, whose failure must not hold up the reads of documents."""
+"""The cache lifetime, timeout and retry delay for reading a bridge's run.
+
+The bridge's key may be in another shard, whose failure must not hold up reads of documents.
+"""
 CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 UNKNOWN_AGE_MS: Final = 2**32 - 1
-"""Of a namespace that has a successor."""
+"""The age that is reported for a namespace that has a successor."""
 _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
 
 class Shared(NamedTuple):
-    """What all calls use.
+    """The state that all calls of Devices share.
 
     Attributes:
-        large: held by the call whose turn it is to work on a large document.
-        scanning: the calls that wait for a scan, or for their turn to start one.
-        runs: of the bridges by namespace, each with the time until which it is valid.
+        large: The lock held by the call whose turn it is to work on a large document.
+        scanning: The calls that wait for a scan, or for their turn to start one.
+        runs: The run of each namespace's bridge, with the time until which it is valid.
     """
 
     context: NodeContext
@@ -62,7 +68,7 @@ class Shared(NamedTuple):
 
 
 class ClusterStore:
-    """The permissions of the caller must have been checked."""
+    """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
         self._context, self._gateway, self._schemas, self._large, self._scanning, self._runs = shared
@@ -72,7 +78,7 @@ class ClusterStore:
         self._is_admitted, self.found_tombstone = call.is_admitted, False
         self.now_ms, self.home, self.age_ms = 0, home, 0
         self._followed = b""
-        self._origin: Origin | None = None  # of the latest answer about that key
+        self._origin: Origin | None = None  # The origin of the latest result for the followed key.
 
     @property
     def has_queues(self) -> bool:
@@ -103,7 +109,7 @@ class ClusterStore:
         return int(1000 * (self._answered_at - self._call.began))
 
     async def wait_for(self, lock: asyncio.Lock) -> None:
-        """Acquires the lock. Raises DEADLINE."""
+        """Acquires the lock, or raises DEADLINE if the call's deadline passes first."""
         try:
             async with asyncio.timeout(self._call.deadline - self._context.now()):
                 await lock.acquire()
@@ -113,7 +119,10 @@ class ClusterStore:
             raise error(Reason.DEADLINE, "the deadline passed while the call waited behind others") from None
 
     async def make_way(self, size_bytes: int) -> None:
-        """Call before working on this much JSON. A batch of large calls in a row would cause elections."""
+        """Lets other work run before this call processes `size_bytes` of JSON, if that will be slow.
+
+        Several large calls in a row would otherwise cause elections.
+        """
         if self._is_large or size_bytes > LARGE_BYTES or (self._rules and schema.is_slow(self._rules)):
             self._is_large = True
             await self.take_turn()
@@ -126,7 +135,7 @@ class ClusterStore:
             self._large.release()
 
     def _step(self) -> Call:
-        """The call for one operation. Ending it releases the memory of the answer."""
+        """Returns a call for one operation. Ending that call releases the memory of its response."""
         step = Step(self._call, self._caller, self._context.now())
         step.is_admitted = self._is_admitted
         if not self._has_begun:  # the first operation accounts for the wait in the queue
@@ -140,14 +149,17 @@ class ClusterStore:
         self._followed = key
 
     def origin(self, *, is_narrow: bool) -> Origin | None:
-        """Of the latest answer about that key. is_narrow: omits the shard's bounds, which name devices."""
+        """Returns the origin of the latest result for the followed key.
+
+        `is_narrow` omits the shard's bounds, because they name other devices.
+        """
         if self._origin is None or not is_narrow:
             return self._origin
         start = position(self._namespace, self.place_of(self._followed))
         return replace(self._origin, span=(start, start + b"\0"))
 
     def token(self, *, is_narrow: bool) -> bytes:
-        """The `origin` as an encoded holdfast.v1.Token."""
+        """Returns the `origin` as an encoded holdfast.v1.Token."""
         if (origin := self.origin(is_narrow=is_narrow)) is None:
             return b""
         return wire.token_bytes(
@@ -170,7 +182,10 @@ class ClusterStore:
         return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
 
     async def read_at(self, key: bytes, asked: Asked, mirror: Mirror) -> tuple[bytes, int]:
-        """As `read`, at any level. mirror: as in `is_from_primary`."""
+        """Reads a key's value and revision at the requested level.
+
+        `mirror` is the namespace's mirror setting, as far as this node knows it.
+        """
         step = self._step()
         try:
             answer = await self._gateway.ask(asked, step, key)
@@ -249,10 +264,11 @@ class ClusterStore:
 
 
 def is_from_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
-    """Whether a read was served by the primary of its namespace.
+    """Returns whether a read was served by the primary of its namespace.
 
-    Any other lowers the level to BOUNDED, or to ANY without an age. A read that has asked for so little
-    cannot tell by that, and relies on what this node knows of the namespace's part in a mirror.
+    A cluster that is not the primary lowers the level to BOUNDED, or to ANY without an age. If the read
+    requested such a weak level anyway, the result relies on what this node knows of the namespace's mirror
+    role.
     """
     if origin.level <= Level.SESSION:
         return True

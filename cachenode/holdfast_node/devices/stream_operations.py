@@ -33,7 +33,10 @@ _WAITED_MS_MAX = 2**32 - 1
 
 
 class StreamOperations:
-    """Implements `DeviceOperations`. In the metrics, an operation counts as a call of its method."""
+    """Runs the device operations of a stream, implementing `DeviceOperations`.
+
+    In the metrics, an operation counts as a call of its method.
+    """
 
     def __init__(self, context: NodeContext, service: DevicesService) -> None:
         self._context = context
@@ -83,7 +86,10 @@ class StreamOperations:
 
 
 class _Reader:
-    """Implements `Reader`. Refusals, and gets that must write or read another key, are left to `start`."""
+    """Builds the responses to device gets from the values of their keys, implementing `Reader`.
+
+    Refusals, and gets that must write or read another key, are left to `start`.
+    """
 
     def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
         self._names = service.names_of(frame.namespace)

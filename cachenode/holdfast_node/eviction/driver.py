@@ -48,24 +48,26 @@ from holdfast_node.raft_group import RaftGroup
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
-# All times are in seconds.
-# A policy other than CLOCK follows a shard that could not grow by as much as it holds, and by this much more.
+# All times are in seconds. A policy other than CLOCK starts to track a shard when the shard could no longer
+# double in size and then grow by this much more.
 NEAR_BYTES, NEAR_KEYS = 4 * limits.MIB, 4096
-# Its samples are passed on when there are this many. A follower also sends fewer after an entry, this often.
+# Samples for such a policy are passed on once there are HITS_MAX. After an entry, a follower also sends
+# fewer, at most once per HITS_EVERY.
 HITS_MAX, HITS_EVERY = 512, 0.005
 # The pause between the steps in which an evictor adopts keys. It grows while the node is busy.
 ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
 # How often to check whether an evictor that knows all keys is still needed.
 REVIEW_EVERY = 0.1
 _NEVER = float("inf")
-# Samples between nodes need no stamp, so it holds their kind. Leaders below level 5 know only hits.
+# Samples sent between nodes need no stamp, so that field holds their kind. Leaders below level 5 know only
+# hits.
 _HITS, _MISSES = 0, 1
-# The kinds of its proposals.
+# The kinds of proposals that the driver makes.
 EVICT, _TOUCH = "evict", "touch"
 
 
 class Replica(Protocol):
-    """What eviction sees of shard.Shard."""
+    """The part of shard.Shard that eviction uses."""
 
     @property
     def entry(self) -> MapEntry: ...
@@ -87,7 +89,7 @@ class Replica(Protocol):
 
 
 class Tasks(Protocol):
-    """What it sees of shard.LeaderTasks."""
+    """The part of shard.LeaderTasks that eviction uses."""
 
     def estimated_ms(self) -> int: ...
     def request_turn_at(self, when: float) -> None: ...
@@ -98,8 +100,6 @@ class Tasks(Protocol):
 
 
 class EvictionDriver:
-    """See the module docstring."""
-
     def __init__(self, shard: Replica, tasks: Tasks) -> None:
         self._shard = shard
         self._tasks = tasks
@@ -118,7 +118,7 @@ class EvictionDriver:
         self._touch_at = 0.0  # the earliest time for the next samples
 
     def wants_reads(self) -> bool:
-        """Whether eviction is so near that it needs samples."""
+        """Returns whether reads should be sampled, because the shard will soon have to evict keys."""
         if self._has_own_policy():
             return self._evictor is not None or self._is_near_budget()
         return self._shard.state.wants_touch()
@@ -139,7 +139,7 @@ class EvictionDriver:
         self._tasks.request_turn_at(self._touch_at)
 
     def received(self, data: bytes) -> None:
-        """Samples of a follower have arrived."""
+        """Handles read samples that a follower has sent."""
         try:
             entry = decode_entry(data)
         except UnknownEntryError:
@@ -162,8 +162,8 @@ class EvictionDriver:
             if self._tasks.propose(_TOUCH, lambda stamp_ms: encode_touch(stamp_ms, samples), now):
                 self._samples.clear()
                 self._touch_at = now + limits.TOUCH_INTERVAL_MS / 1000
-        # Samples that are due but could not be proposed need no timer: a turn follows when the window has
-        # room.
+        # Samples that are due but could not be proposed need no timer, because a turn follows when the window
+        # has capacity.
         if self._samples and self._touch_at > now:
             return min(self._touch_at, self._adopt_at)
         return self._adopt_at
@@ -181,7 +181,7 @@ class EvictionDriver:
     def with_victims(
         self, runs: Sequence[Sequence[Op]], done: ProposalDone
     ) -> tuple[Victims | None, ProposalDone]:
-        """The victims for an entry with these writes, and the `done` with which it must be proposed."""
+        """Returns the victims for an entry with these writes, and the callback to propose it with."""
         if (evictor := self._evictor) is None or (choice := self._choose(evictor, runs)) is None:
             return None, done
 
@@ -197,7 +197,10 @@ class EvictionDriver:
         return self._guarded(evictor, evictor.choose, runs, self._tasks.estimated_ms())
 
     def _guarded(self, evictor: Evictor, method: Callable[..., _T], *arguments: Any) -> _T | None:
-        """Calls a method of an evictor or its policy. None: the evictor has ended, now or before."""
+        """Calls a method of the evictor or its policy, and falls back to CLOCK if it raises.
+
+        Returns None if the evictor has ended, now or earlier.
+        """
         if evictor is not self._evictor:
             return None
         try:
@@ -214,7 +217,7 @@ class EvictionDriver:
         return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
 
     def needs_evictor(self) -> bool:
-        """Whether it has an evictor, or `keep_evictor` may start one."""
+        """Returns whether there is an evictor, or `keep_evictor` may start one."""
         return bool(self._shard.eviction_policy) and (self._evictor is not None or self._is_near_budget())
 
     def _is_near_budget(self, factor: int = 1) -> bool:
@@ -250,7 +253,10 @@ class EvictionDriver:
         self._review_at = now + REVIEW_EVERY if self._adopt_at == _NEVER else now
 
     def evict(self, now: float) -> None:
-        """Evicts without a write. Even while keys are being adopted: writes may wait for the room."""
+        """Proposes an entry that evicts keys without a write.
+
+        It does so even while keys are being adopted, because writes may be waiting for the space.
+        """
         if (evictor := self._evictor) is None:
             self._tasks.propose(EVICT, encode_evict, now)
             return
@@ -305,12 +311,12 @@ class EvictionDriver:
     # ---- a follower ------------------------------------------------------------
 
     def send_hits_soon(self) -> None:
-        """A follower has applied an entry while it has `hits` or `misses`."""
+        """Schedules sending the `hits` and `misses` of a follower that has just applied an entry."""
         self._touch_at = min(self._touch_at, self._hits_sent_at + HITS_EVERY)
         self._tasks.request_turn_at(self._touch_at)
 
     def send_samples(self, now: float) -> None:
-        """A follower's turn: sends its samples to the leader, if they are due."""
+        """Sends a follower's samples to the leader, if they are due."""
         if not (self._samples or self.hits or self.misses):
             return
         if now < self._touch_at:
@@ -332,7 +338,7 @@ class EvictionDriver:
 def _hits_and_misses(
     ops: list[Op], results: Sequence[OpResult | HoldfastError]
 ) -> tuple[list[bytes], list[bytes]]:
-    """The keys that Gets have found, and those that they have not."""
+    """Returns the keys that the gets found, and the keys that they missed."""
     hits: list[bytes] = []
     misses: list[bytes] = []
     for op, result in zip(ops, results, strict=True):

@@ -1,17 +1,17 @@
-"""Runs a policy for the state of one shard, on its leader: names the victims for each entry.
+"""Runs an eviction policy on a shard's leader, and chooses the victims for each entry.
 
-The victims travel in the entry whose writes need their room. They are chosen before the earlier entries are
-applied, so the evictor counts what those will add and free. A wrong estimate only moves the shard a little
-above or below its budget, and the next entry corrects it.
+The victims travel in the entry whose writes need their space. They are chosen before the earlier entries are
+applied, so the evictor counts what those entries will add and free. A wrong estimate only moves the shard a
+little above or below its budget, and the next entry corrects it.
 
 Invariants:
 - Nothing here changes the state or is stored. A new leader adopts the keys in steps, by their revisions.
-- The keys that are being written are no victims, unless the policy `evicts_new_keys`. So a victim needs no
-  revision: no write lies between the choice and the entry. Neither are the keys that the entry compares or
-  touches.
-- A write that is late, too large or whose condition fails gets no victims. In doubt it gets none.
+- Keys that are being written are not victims, unless the policy `evicts_new_keys`. A victim therefore needs
+  no revision, because no write lies between the choice and the entry. Keys that the entry compares or touches
+  are not victims either.
+- A write gets no victims if it is late, is too large or has a failing condition, or if that is uncertain.
 - A victim that its entry has not evicted returns to the policy.
-- No call takes time for the number of keys in the shard.
+- No call takes time in proportion to the number of keys in the shard.
 
 driver.py decides when an evictor exists. cache/keyspace/eviction.py applies its victims.
 """
@@ -29,17 +29,18 @@ from holdfast_node.cache.op import COMPARE_AND_SET, GET, INCREMENT, NO_REVISION,
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
 
-# A policy takes about 0.4 us to note a use. It notes this many reads and this many overwrites a second.
-# While keys are evicted it notes more reads: all of them up to a hit ratio of 94 %.
+# A policy takes about 0.4 us to record a use. It records this many reads and this many overwrites per second.
+# While keys are being evicted it records more reads: all of them, up to a hit ratio of 94 %.
 USES_A_SECOND, USES_AN_EVICTION = 20_000, 16
-# Unused allowance is kept for a burst of this size, and of two uses of every key.
+# Unused allowance accumulates up to a burst of this size, plus two uses per key.
 USES_A_BURST, USES_A_KEY = 20_000, 2
-# Keys that are adopted in one step. It takes about 1 ms.
+# The number of keys that one step adopts, in about 1 ms.
 _ADOPTED_KEYS = 256
-# The steps before the victims of a shard that is over its budget: twice as many keys as an entry may evict.
+# The adoption steps that precede the choice of victims in a shard that is over its budget. They cover twice
+# as many keys as an entry may evict.
 _STEPS_WHEN_BEHIND = 2 * limits.EVICT_KEYS_MAX // _ADOPTED_KEYS + 1
-# After this many overwrites without any growth, the next writes are taken for overwrites too, and are not
-# looked up. Those under way may be this fraction (1/n) of the shard.
+# After this many overwrites without any growth, further writes are assumed to be overwrites too, and are not
+# looked up. Such writes in flight may amount to this fraction (1/n) of the shard.
 _OVERWRITES_MIN, _UNCHECKED_SHARE = 1000, 32
 _OVERHEAD = limits.KEY_OVERHEAD_BYTES
 _STORING = (PUT, COMPARE_AND_SET, INCREMENT)
@@ -48,7 +49,7 @@ _NO_VICTIMS = Victims([], [], is_all=True)
 
 
 class Sampler:
-    """Bounds the time that a replica spends on noting which keys are used."""
+    """Limits the time that a replica spends recording which keys are used."""
 
     def __init__(self, uses_an_eviction: int = USES_AN_EVICTION) -> None:
         self._uses_an_eviction = uses_an_eviction
@@ -57,7 +58,7 @@ class Sampler:
         self._evicted = 0
 
     def sample(self, keys: list[bytes], state: State, now: float) -> list[bytes]:
-        """All keys if the allowance permits. Otherwise repeated keys are left out first."""
+        """Returns as many of the keys as the allowance permits, dropping repeated keys first."""
         evicted = state.removals()[0]
         earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * self._uses_an_eviction
         self._spent, self._at, self._evicted = max(0.0, self._spent - earned), now, evicted
@@ -78,10 +79,10 @@ class Choice(NamedTuple):
 
 
 class Evictor:
-    """See the module docstring.
+    """Keeps an eviction policy in step with a shard's state, and chooses victims with it.
 
     Attributes:
-        overwritten: keys that were written again. The owner passes samples of them to the policy.
+        overwritten: The keys that were written again. The owner passes samples of them to the policy.
     """
 
     def __init__(self, name: str, state: State) -> None:
@@ -90,8 +91,8 @@ class Evictor:
         self.overwritten: list[bytes] = []
         self._state = state
         self._next_adopted: bytes | None = b""
-        # Of the entries that have no outcome yet: how many; the keys that they write, with their sizes; their
-        # victims; and what they add, less what they free.
+        # These describe the entries that have no outcome yet: their number, the keys that they write with
+        # their sizes, their victims, and their net growth.
         self._under_way = 0
         self._writing: dict[bytes, int] = {}
         self._leaving: set[bytes] = set()
@@ -100,7 +101,7 @@ class Evictor:
 
     @property
     def is_behind(self) -> bool:
-        """Whether more keys must go than the entries under way will evict."""
+        """Whether more keys must be evicted than the entries in flight will evict."""
         return self._state.over_budget(self._more_bytes, self._more_keys)
 
     @property
@@ -109,7 +110,7 @@ class Evictor:
         return self._overwrites >= _OVERWRITES_MIN
 
     def adopt(self) -> bool:
-        """Introduces some of the shard's keys to the policy. False: it knows them all."""
+        """Introduces some of the shard's keys to the policy. Returns False once the policy knows them all."""
         state, policy = self._state, self.policy
         if self._next_adopted is None:
             # A restore stores keys without events, and keys with equal hashes count as one.
@@ -125,7 +126,7 @@ class Evictor:
         return self._next_adopted is not None
 
     def follow(self, changes: list[Change]) -> None:
-        """Passes to the policy what an entry has changed."""
+        """Passes an entry's changes to the policy."""
         policy, overwritten, leaving = self.policy, self.overwritten, self._leaving
         self._overwrites += len(changes)
         for change in changes:
@@ -143,7 +144,10 @@ class Evictor:
                     self._overwrites = 0
 
     def choose(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> Choice:
-        """The victims for an entry with these writes. Pass the result to `settle` when it has an outcome."""
+        """Chooses the victims for an entry with these writes.
+
+        Pass the result to `settle` once the entry has an outcome.
+        """
         sizes, named = self._expected(runs, stamp_ms)
         more_bytes, more_keys, total = self._more_bytes, self._more_keys, sum(sizes.values())
         victims = _NO_VICTIMS if self._expects_overwrites(total) else self._make_room(sizes, total, named)
@@ -152,7 +156,10 @@ class Evictor:
         return Choice(victims, sizes, self._more_bytes - more_bytes, self._more_keys - more_keys)
 
     def settle(self, choice: Choice) -> None:
-        """An entry was applied, or has failed."""
+        """Releases the choice of an entry that was applied or has failed.
+
+        Victims that still exist return to the policy.
+        """
         self._more_bytes -= choice.more_bytes
         self._more_keys -= choice.more_keys
         self._under_way -= 1
@@ -172,7 +179,7 @@ class Evictor:
                     self.policy.remove(key)
 
     def _expected(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> tuple[dict[bytes, int], list[bytes]]:
-        """What each key will count for after these writes, and further keys that they name."""
+        """Returns the expected size of each key after these writes, and the other keys that they name."""
         sizes: dict[bytes, int] = {}
         named: list[bytes] = []
         for ops in runs:
@@ -195,13 +202,19 @@ class Evictor:
         return sizes, named
 
     def _note_reads_of(self, op: Op) -> None:
-        """Compares do not count: a loader compares its marker."""
+        """Tells the policy which keys a write reads.
+
+        Compares do not count, because a loader compares its marker.
+        """
         steps = (op,) if op.txn is None else op.txn.then + op.txn.otherwise
         if keys := [step.key for step in steps if step.kind in _READING]:
             self.policy.read(keys)
 
     def _expected_of(self, op: Op, earlier: Collection[bytes]) -> dict[bytes, int]:
-        """As `_expected`, for any write. earlier: the keys that its entry writes before it."""
+        """Returns the expected size of each key that a write of any kind stores.
+
+        `earlier` holds the keys that the same entry writes before it.
+        """
         policy, keys = self._state.policy, op.keys()
         if any(key in earlier or key in self._writing for key in keys):
             return {}  # the state cannot predict whether its conditions will hold
@@ -211,7 +224,10 @@ class Evictor:
         return {} if is_too_large else sizes
 
     def _expects_overwrites(self, total_bytes: int) -> bool:
-        """Whether writes of this size need not be looked up. Never under a namespace's limit."""
+        """Returns whether writes of this size may be assumed to be overwrites, without a lookup.
+
+        This is never the case if the namespace has a limit.
+        """
         return (
             self.is_overwriting
             and (self._under_way + 1) * total_bytes * _UNCHECKED_SHARE <= self._state.byte_count

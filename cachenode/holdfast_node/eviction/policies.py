@@ -25,7 +25,8 @@ from typing import Final
 
 from holdfast_node.eviction.queues import Ghosts, Queues
 
-# A policy's time counts accesses. It advances this often while as many keys are added as the policy has.
+# A policy measures time in accesses. Its clock ticks this many times while as many keys are added as it
+# holds.
 _TICKS = 128
 _READS_AN_ADD = 8
 _START = 1024
@@ -56,36 +57,39 @@ class Lru:
         return self._now > _TIME_MAX
 
     def add(self, key: bytes, size: int) -> None:
-        """A new key was stored, which counts for `size` bytes. A known one is ignored."""
+        """Adds a newly stored key of `size` bytes. A key that is already known is ignored."""
         self._keys.push(_PROBATION, key, size, self._now, self._now)
         self._count(_READS_AN_ADD)
 
     def adopt(self, key: bytes, size: int, age: float) -> None:
-        """Adds a key that is older than the policy. age: the writes since its own, divided by all keys."""
+        """Adds a key that is older than the policy.
+
+        `age` is the number of writes since the key was written, divided by the number of keys.
+        """
         self._keys.push(_PROBATION, key, size, _time_of(age), _time_of(age))
 
     def read(self, keys: Sequence[bytes]) -> None:
-        """Keys were read. Unknown ones are ignored."""
+        """Records that keys were read. Unknown keys are ignored."""
         self._count(len(keys))
         self._keys.set(keys, self._now | _READ)
 
     def miss(self, keys: Sequence[bytes]) -> None:
-        """Keys were not found. Some may have been added since."""
+        """Records that keys were not found. Some of them may have been added since."""
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
-        """Keys were written again. Unknown ones are ignored."""
+        """Records that keys were written again. Unknown keys are ignored."""
         self.read(keys)
 
     def resize(self, key: bytes, size: int) -> None:
-        """A key has a new size. An unknown one is ignored."""
+        """Records a key's new size. An unknown key is ignored."""
         self._keys.resize(key, size)
 
     def remove(self, key: bytes) -> None:
-        """A key is gone. An unknown one is ignored."""
+        """Forgets a key that was removed. An unknown key is ignored."""
         self._keys.remove(key)
 
     def step(self) -> bytes | None:
-        """Looks at one key. Returns it and forgets it if it is the next victim."""
+        """Examines one key. If it is the next victim, the policy forgets it and returns it."""
         if (found := self._keys.pop(_PROBATION)) is None:
             return None
         key, size, rank, number = found
@@ -95,7 +99,10 @@ class Lru:
         return None
 
     def _rank(self, number: int) -> int:
-        """Where a key with this number belongs; the lowest rank goes first. Accesses may only raise it."""
+        """Returns the rank for a key with this number.
+
+        The lowest rank is evicted first, and accesses may only raise a rank.
+        """
         return number
 
     def _count(self, accesses: int) -> None:
@@ -109,7 +116,7 @@ class Fifo(Lru):
     """Evicts the key that was added first."""
 
     def read(self, keys: Sequence[bytes]) -> None:
-        """Reads change nothing."""
+        """Ignores reads, which do not affect the order."""
 
 
 class Random(Fifo):
@@ -178,7 +185,7 @@ class LruK(Lru):
 
 
 class Slru(Lru):
-    """Segmented LRU (Karedla 1994): a key that is used again is protected, as are up to 80 % of the keys."""
+    """Segmented LRU (Karedla 1994): protects keys that are used again, up to 80 % of the cache."""
 
     _PROTECTED_SHARE = 0.8
 
@@ -200,42 +207,46 @@ class Slru(Lru):
 class Adaptive(Lru):
     """LIRS (Jiang and Zhang 2002), with a probation whose size follows the load as in ARC (Megiddo 2003).
 
-    A key that is stored after a miss is on probation. It is protected if it is read there, or if it returns
-    after its eviction and its last use is later than that of the oldest protected key. So neither a scan nor
-    a loop that is larger than the cache displaces protected keys.
+    A key that is stored after a miss is on probation. It becomes protected if it is read there, or if it
+    returns after its eviction and was last used more recently than the oldest protected key. Therefore
+    neither a scan nor a loop that is larger than the cache displaces protected keys.
 
-    A miss that a slightly larger probation would have avoided enlarges it, and likewise for the protected
-    keys. With the largest probation the policy is nearly LRU. It grows much faster if the missed key is not
-    stored again: then it was no loaded row, but for instance a result that somebody polled for.
+    A miss that a slightly larger probation would have avoided enlarges the probation, and likewise for the
+    protected keys. With the largest probation, the policy is nearly LRU. The probation grows much faster if
+    the missed key is not stored again, because the key was then not a loaded row but, for instance, a result
+    that a client polled for.
 
-    A key that nobody has missed, such as a one-time code, has its use still ahead and cannot be loaded again.
-    It waits for its first read as long as it would under LRU. Only when waiting keys exceed their share do
-    they leave ahead of older keys that were read. One miss of such a key doubles the share, and it shrinks
-    slowly while they leave unread. So writes that are never read do not empty the cache.
+    A key that nobody has missed, such as a one-time code, has yet to be used and cannot be loaded again. It
+    waits for its first read as long as it would under LRU. Only when waiting keys exceed their share are they
+    evicted ahead of older keys that were read. One miss of such a key doubles the share, which shrinks slowly
+    while they are evicted unread. Writes that are never read therefore do not empty the cache.
     """
 
     # The probation's share of the bytes. A few keys always fit: a client may be about to use what it wrote.
     _SHARE_MIN, _SHARE_START, _SHARE_MAX = 0.01, 0.05, 0.9
     _KEYS_MIN, _SHARE_FOR_KEYS_MAX = 24, 0.25
     _STEP_KEYS, _STEP_KEYS_IF_LOST = 2, 32
-    # The least share of the waiting keys, and what it loses while as many leave unread as the cache holds.
+    # The minimum share of the waiting keys, and how much it shrinks while a full cache's worth is evicted
+    # unread.
     _WAITING_MIN, _WAITING_LOSS = 0.125, 0.03
-    # Evicted keys that are remembered for each key: in all, and as the margin of each queue.
+    # How many evicted keys are remembered per cached key: in total, and in the margin of each queue.
     _GHOSTS, _MARGINS = 1.5, (0.125, 0.125, 0.5)
-    # Misses that are remembered until their keys are stored: so many, and more for each key.
+    # How many misses are remembered until their keys are stored: a base number, plus a number per key.
     _MISSES, _MISSES_A_KEY = 1024, 1 / 128
-    _LOAD_TIME = 16  # after which a missed key that was not stored counts as lost
+    _LOAD_TIME = 16  # After this time, a missed key that was not stored counts as lost.
 
     def __init__(self) -> None:
         super().__init__()
         self._share = self._SHARE_START
         self._waiting_share = self._WAITING_MIN
-        self._capacity = 0  # the bytes at which the cache was last full; 0: it never was
+        self._capacity = 0  # The size in bytes at which the cache was last full, or 0 if it never was.
         self._has_grown = True
         self._ghosts = Ghosts()
         self._margins = (Ghosts(), Ghosts(), Ghosts())
-        self._misses: OrderedDict[int, int] = OrderedDict()  # by hash: the last use before an eviction, or 0
-        self._loading: deque[tuple[int, int]] = deque(maxlen=self._MISSES)  # time, hash; LRU had hit these
+        # Maps a missed key's hash to its last use before it was evicted, or to 0.
+        self._misses: OrderedDict[int, int] = OrderedDict()
+        # The time and hash of each miss that LRU would have hit.
+        self._loading: deque[tuple[int, int]] = deque(maxlen=self._MISSES)
 
     def add(self, key: bytes, size: int) -> None:
         if (used := self._misses.pop(hash(key), None)) is not None:
@@ -271,7 +282,7 @@ class Adaptive(Lru):
             misses.popitem(last=False)
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
-        """Does not end a probation: loaders write a marker first, and then the value."""
+        """Records overwrites without ending a probation, because loaders write a marker before the value."""
         self._count(len(keys))
         self._keys.set_but_lowest_bit(keys, self._now)
 
@@ -305,7 +316,7 @@ class Adaptive(Lru):
         return key
 
     def _next_queue(self) -> int:
-        """The queue that has to give up a key: the probation if it is full, else that of the oldest key."""
+        """Returns the queue to evict from: the probation if it is full, or else the oldest key's queue."""
         sizes, first_rank = self._keys.sizes, self._keys.first_rank
         if sizes[_PROBATION] and self._has_room(0):
             return _PROBATION
@@ -317,15 +328,18 @@ class Adaptive(Lru):
         return min((queue for queue in queues if sizes[queue]), key=first_rank, default=_PROTECTED)
 
     def _add_missed(self, key: bytes, size: int, used: int) -> None:
-        """used: the time of its last use before it was evicted; 0: unknown."""
+        """Adds a key that was stored after a miss.
+
+        `used` is the time of its last use before it was evicted, or 0 if that is unknown.
+        """
         keys, now = self._keys, self._now
-        if not self._capacity:  # there is room for all, but those that are never read will go first
+        if not self._capacity:  # All keys still fit, but keys that are never read will be evicted first.
             keys.push(_PROTECTED, key, size, _time_of(0), _time_of(0))
             return
         keys.push(self._queue_on_return(key, size, used) if used else _PROBATION, key, size, now, now)
 
     def _queue_on_return(self, key: bytes, size: int, used: int) -> int:
-        """Where an evicted key belongs that was last used at `used`. Adapts the probation to the miss."""
+        """Returns the queue for a returning key last used at `used`, and adapts the probation to the miss."""
         is_frequent = used > self._keys.first_rank(_PROTECTED)
         one_key = 1 / (len(self) + 1)
         if self._margins[_PROBATION].take(key, self._now) and is_frequent:
@@ -339,13 +353,13 @@ class Adaptive(Lru):
         self._share = min(self._share + keys / (len(self) + 1), self._SHARE_MAX)
 
     def _has_room(self, size: int) -> bool:
-        """Whether so many more bytes may be kept outside the probation."""
+        """Returns whether `size` more bytes may be kept outside the probation."""
         sizes = self._keys.sizes
         return sizes[_PROTECTED] + sizes[_WAITING] + size <= (1 - self._share) * self._capacity
 
 
 def _time_of(age: float) -> int:
-    """The time of a write before the policy's start."""
+    """Converts the age of a key that is older than the policy to a time before the policy's start."""
     return max(2, _START - 2 - 2 * int(age * _TICKS))
 
 

@@ -35,7 +35,8 @@ _LABEL_AT, _SIZE_AT, _NUMBER_AT = 4, 5, 6
 _SIZES = tuple(round(2 ** (index / 8)) for index in range(256))
 _packed = _HASH.pack
 
-# Rank, serial number, label, keys behind their sizes. The label modulo _QUEUES is the queue.
+# A chunk holds a rank, a serial number, a label and length-prefixed keys. The label modulo _QUEUES is the
+# queue.
 _Chunk = tuple[int, int, int, bytearray]
 
 
@@ -51,12 +52,12 @@ class Queues:
     """Keys in three queues, 0 to 2. Each is ordered by rank, and within a rank by arrival.
 
     Attributes:
-        count: of the keys in all queues.
-        sizes: the sum of the sizes of the keys in each queue. Each is rounded up by at most 9 %.
+        count: The number of keys in all queues.
+        sizes: The total size of the keys in each queue. Each size is rounded up by at most 9 %.
     """
 
     def __init__(self, number_format: str = "I") -> None:
-        """number_format: of each key's number, as for `struct`."""
+        """Creates empty queues. `number_format` is the `struct` format of each key's number."""
         self.count = 0
         self.sizes = [0] * _QUEUES
         self._cell = struct.Struct(f"<4sBB{number_format}")
@@ -72,17 +73,17 @@ class Queues:
         self._untidy: list[_Chunk] = []
 
     def get(self, key: bytes) -> int | None:
-        """The key's number; None: it is not known."""
+        """Returns the key's number, or None if the key is not known."""
         group, at = self._find(key)
         return None if at < 0 else self._number.unpack_from(group, at + _NUMBER_AT)[0]
 
     def size_in(self, queue: int, key: bytes) -> int:
-        """The key's size; 0: it is not in this queue."""
+        """Returns the key's size, or 0 if it is not in this queue."""
         group, at = self._find(key)
         return _SIZES[group[at + _SIZE_AT]] if at >= 0 and group[at + _LABEL_AT] % _QUEUES == queue else 0
 
     def set(self, keys: Iterable[bytes], number: int) -> None:
-        """Changes the number of those keys that are known."""
+        """Sets the number of each key. Unknown keys are ignored."""
         groups, mask, width, packed = self._groups, self._mask, self._width, self._number.pack(number)
         for hashed in map(hash, keys):  # `_find` is repeated here, because this runs for every read
             group = groups[hashed & mask]
@@ -91,7 +92,7 @@ class Queues:
                 group[at + _NUMBER_AT : at + width] = packed
 
     def set_but_lowest_bit(self, keys: Iterable[bytes], even: int) -> None:
-        """As `set`, but each key keeps the lowest bit of its number."""
+        """Sets the number of each known key to `even`, but keeps the number's lowest bit."""
         packed = self._number.pack(even), self._number.pack(even + 1)
         groups, mask, width = self._groups, self._mask, self._width
         for hashed in map(hash, keys):
@@ -133,9 +134,10 @@ class Queues:
             self._split(hashed & self._mask)
 
     def pop(self, queue: int, *, only_changed: bool = False) -> tuple[bytes, int, int, int] | None:
-        """Forgets the first key of a queue and returns it, with its size, rank and number.
+        """Removes the first key of a queue, and returns it with its size, rank and number.
 
-        only_changed: only if its number is above its rank. None: nothing was taken; ask again.
+        With `only_changed`, the key is removed only if its number is above its rank. Returns None if no key
+        was removed, in which case another call may still find one.
         """
         heap = self._heaps[queue]
         if not heap:
@@ -160,7 +162,7 @@ class Queues:
         return None
 
     def first_rank(self, queue: int) -> int:
-        """No key of the queue has a lower rank."""
+        """Returns a lower bound on the ranks of the keys in a queue."""
         heap = self._heaps[queue]
         return heap[0][0] if heap else 0
 
@@ -179,7 +181,7 @@ class Queues:
                 visited += 1 + self._tidy()
 
     def _find(self, key: bytes) -> tuple[bytearray, int]:
-        """The key's group, and where its cell starts; -1: it has none."""
+        """Returns the key's group and the offset of its cell, which is -1 if it has no cell."""
         hashed = hash(key)
         group = self._groups[hashed & self._mask]
         at = group.find(_packed(hashed & _HASH_MASK))
@@ -225,7 +227,7 @@ class Queues:
 
 
 class Ghosts:
-    """A time for each of the keys that were evicted lately, in 4 bytes. A later key may displace it."""
+    """Remembers a time for each recently evicted key, in 4 bytes. A later key may displace an earlier one."""
 
     _TIME_BITS = 18
     _TIME_MASK = 2**_TIME_BITS - 1
@@ -241,7 +243,7 @@ class Ghosts:
         self._cells[hashed % len(self._cells)] = hashed & ~self._TIME_MASK | time & self._TIME_MASK
 
     def take(self, key: bytes, now: int) -> int:
-        """Forgets a key and returns its time; 0: it is not known."""
+        """Forgets a key and returns its time, or 0 if it is not known."""
         hashed = crc32(key)
         at = hashed % len(self._cells)
         cell = self._cells[at]

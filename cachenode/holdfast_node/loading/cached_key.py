@@ -19,7 +19,10 @@ _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
 
 class CachedKey:
-    """Its coroutines raise HoldfastError. A rate limit can refuse only the first operation of a call."""
+    """Reads and writes one key on behalf of a Load or a Fill.
+
+    Its coroutines raise HoldfastError. A rate limit can refuse only the first operation of a call.
+    """
 
     def __init__(
         self, context: NodeContext, gateway: Gateway, call: Call, namespace: str, key: bytes
@@ -61,7 +64,7 @@ class CachedKey:
         await self._write(pb.Operation(key=self.key, delete=pb.Delete(if_revision=revision)))
 
     async def renew(self, revision: int, ttl_ms: int) -> bool:
-        """Returns False if the key has another revision."""
+        """Renews the key's TTL. Returns False if the key has another revision."""
         txn = pb.Txn(
             compares=[pb.Compare(key=self.key, revision=revision)],
             then=[pb.TxnOperation(key=self.key, touch=pb.Touch(ttl_ms=ttl_ms))],

@@ -18,7 +18,11 @@ from holdfast_node.loading.cached_key import CachedKey
 from holdfast_node.requests.request import Answered
 
 POLL_S: Final = 0.04
-"""A Fill at the same node ends the wait immediately, and packages call the leader for both."""
+"""The interval at which a marker is polled.
+
+A Fill at the same node ends the wait immediately, and the client packages send both Load and Fill to the
+leader.
+"""
 
 T = TypeVar("T")
 _Name = tuple[str, bytes]
@@ -43,7 +47,8 @@ class Claims:
         name = key.namespace, key.key
         if other := self._writes.get(name):
             await asyncio.wait([other])
-            with contextlib.suppress(PermissionDeniedError, UnauthenticatedError):  # those of its own caller
+            # These errors concern only the other caller.
+            with contextlib.suppress(PermissionDeniedError, UnauthenticatedError):
                 other.result()
             return None
         write = self._writes[name] = self._start(key.detached().replace(revision, LOADING, ttl_ms))

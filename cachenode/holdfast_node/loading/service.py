@@ -40,7 +40,7 @@ from holdfast_node.rpc.text import add_text
 WAIT_SHARE: Final = 0.8
 """A Load waits for at most this share of its timeout, so that it has time left to claim the key."""
 QUEUE_WAIT_S_MIN: Final = 0.5
-"""Even an empty change queue needs a round trip to prove that it is empty."""
+"""The shortest wait for a change queue. Even an empty queue needs a round trip to prove that it is empty."""
 JITTER: Final = 0.1
 _CANNOT_STORE: Final = frozenset((Reason.OUT_OF_SPACE, Reason.DISK_FULL, Reason.READ_ONLY))
 _CHANGED: Final = "the key was invalidated or written during the load, or its claim has expired"
@@ -48,7 +48,7 @@ _LOAD, _WAIT = pb.LoadResponse.STATE_LOAD, pb.LoadResponse.STATE_WAIT
 
 
 class LoadingService:
-    """Any node serves any key, and keeps nothing between a Load and its Fill."""
+    """Serves Load and Fill for any key on any node, and keeps no state between a Load and its Fill."""
 
     def __init__(self, context: NodeContext, gateway: Gateway, queue_waits: QueueWaits) -> None:
         self._context, self._gateway, self._queue_waits = context, gateway, queue_waits
@@ -121,7 +121,10 @@ class LoadingService:
         return response or pb.LoadResponse(state=_LOAD, reason=reason)
 
     async def _wait_for_row(self, key: CachedKey, until: float) -> pb.LoadResponse | None:
-        """Returns None once write-behind has stored the key's queued change, if it has one."""
+        """Waits until write-behind has stored the key's queued change, if any, and then returns None.
+
+        If the wait times out or the change was refused, it returns the response for the caller.
+        """
         step = Step(key.call, key.call.caller, self._context.now())
         step.deadline = min(step.deadline, max(until, step.began + QUEUE_WAIT_S_MIN))
         place = self._context.routing.map.units_of(key.namespace).placed(key.key)
@@ -192,7 +195,10 @@ class LoadingService:
 
 
 def _hit(current: Answered, request: pb.LoadRequest) -> pb.LoadResponse | None:
-    """Returns None if the key must be loaded. Raises WRONG_TYPE for a value that only Python can read."""
+    """Returns the response for a cache hit, or None if the key must be loaded.
+
+    Raises WRONG_TYPE for a value that only Python can read.
+    """
     stored, value = current.raw, current.raw.value or b""
     is_of_old_primary = current.origin.level == Level.ANY  # No invalidation reaches it.
     if stored.revision in (0, request.rejected_revision) or is_of_old_primary:
@@ -217,7 +223,10 @@ def _hit(current: Answered, request: pb.LoadRequest) -> pb.LoadResponse | None:
 
 
 def _stored_form(request: pb.FillRequest) -> bytes | None:
-    """Returns None if the request stores nothing. Raises INVALID."""
+    """Returns the bytes to store for a Fill, or None if it stores nothing.
+
+    Raises INVALID if the request has no result.
+    """
     if request.absent:
         return values.ABSENT
     if request.renew or request.give_up:
@@ -229,7 +238,7 @@ def _stored_form(request: pb.FillRequest) -> bytes | None:
 
 
 def _ttl_ms(request: pb.FillRequest, key: bytes) -> int:
-    """Adds the jitter. Raises INVALID."""
+    """Returns the Fill's TTL with jitter applied. Raises INVALID if either is out of range."""
     least, most = limits.TTL_MS_MIN, limits.TTL_MS_MAX
     if not least <= request.ttl_ms <= most:
         raise invalid("ttl_ms", f"is required, from {least} to {most}, but is {request.ttl_ms}")

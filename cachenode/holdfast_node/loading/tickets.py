@@ -26,7 +26,7 @@ class Ticket(NamedTuple):
 
     @classmethod
     def decode(cls, text: str, namespace: str, key: bytes) -> Ticket:
-        """Raises INVALID if the ticket is damaged, or belongs to another key."""
+        """Decodes a ticket. Raises INVALID if it is damaged or belongs to another key."""
         try:
             ticket = cls(*_FIELDS.unpack_from(base64.urlsafe_b64decode(text)))
         except (ValueError, struct.error):

@@ -33,9 +33,9 @@ NEWS_S: Final = 1.0
 """How long this node may take to learn of a new consumer."""
 HELD_RETRY_MS: Final = 200
 PARALLEL_MAX: Final = 16
-"""Shards that are asked together, after as many were empty."""
+"""The most shards that are queried in parallel. The number doubles up to this while shards are empty."""
 OPERATION_REFUSALS_MAX: Final = 500
-"""So many of the longest keys and reasons fit one operation."""
+"""The most refusals in one operation. This many fit even with the longest keys and reasons."""
 
 
 class Taken(NamedTuple):
@@ -47,13 +47,16 @@ class Taken(NamedTuple):
 
 
 class Queues:
-    """See the module docstring. Its methods raise HoldfastError, and check no permissions."""
+    """Takes and confirms pages across shards. Its methods raise HoldfastError, and check no permissions."""
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway) -> None:
         self._context, self._core, self._gateway = context, core, gateway
 
     async def consumer(self, namespace: str, call: Call, *, name: str = "", number: int = 0) -> Consumer:
-        """The one with this name, or this id, or both. An id is the epoch that created its consumer."""
+        """Returns the consumer with this name, this ID, or both.
+
+        An ID is the epoch that created its consumer.
+        """
         now = self._context.now
         until = min(now() + NEWS_S, (now() + call.deadline) / 2)
         while True:
@@ -92,7 +95,7 @@ class Queues:
     # ---- pages ----
 
     async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[Taken]:
-        """The pages of the Take's places, without a gap."""
+        """Yields pages that cover the Take's places without a gap."""
         rest, width = KeyRange(take.places.start, take.places.end), 1
         while True:
             entries = self._context.routing.map.overlapping(namespace, rest)[:width]
@@ -119,12 +122,16 @@ class Queues:
             if problem.field != READER:
                 raise
             raise error(Reason.BUSY, problem.message, field=READER, retry_after_ms=HELD_RETRY_MS) from None
-        # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
+        # A linearizable read has all that was acknowledged before it began, but its stamp is from when it
+        # ended.
         complete_ms = max(0, answer.origin.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
         return Taken(answer.result.changes, complete_ms, is_fenced=answer.origin.level == LEVEL_ANY)
 
     async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Answered:
-        """The page is read after the lease is set, so no other reader can have applied a later one."""
+        """Takes a page, and first acquires the reader's lease if the shard demands it.
+
+        The page is read after the lease is set, so no other reader can have applied a later page.
+        """
         take, lease_ms = operation.take, operation.take.lease_ms
         while True:
             try:
@@ -138,12 +145,15 @@ class Queues:
                 consumer=take.consumer, places=take.places, reader=take.reader, lease_ms=lease_ms
             )
             await self.confirm(namespace, lease, {}, call)
-            take.lease_ms = min(1, lease_ms)  # it has begun during this call, however slow the shard is
+            take.lease_ms = min(1, lease_ms)  # The lease began during this call, however slow the shard is.
 
     async def confirm(
         self, namespace: str, page: pb.Confirm, refusals: Mapping[bytes, Any], call: Call
     ) -> int:
-        """Confirms in the shards that have the places now. refusals: each a RefusedKey, by its place."""
+        """Confirms a page in the shards that now hold its places, and returns the number of changes.
+
+        `refusals` maps places to RefusedKey messages.
+        """
         rest = part = KeyRange(page.places.start, page.places.end)
         confirmed = 0
         while True:
@@ -177,7 +187,7 @@ class Queues:
         return {"Placement/SetNamespace": self._set_namespace}
 
     async def _set_namespace(self, set_namespace: Handler, request: SetNamespaceRequest, call: Call) -> Any:
-        """Adds the steps that need the shards."""
+        """Wraps SetNamespace with the steps that involve the shards when a consumer is set or dropped."""
         if call.is_forwarded:
             return await set_namespace(request, call)
         if request.drop_consumer and not request.discard_changes:
@@ -211,7 +221,10 @@ class Queues:
                         raise error(Reason.CONDITION_FAILED, message, field="discard_changes")
 
     async def _reach_all_shards(self, namespace: str, consumer: Consumer, call: Call) -> None:
-        """A shard answers a Take only once it has the queue, and its successors inherit that."""
+        """Waits until every shard has the consumer's queue.
+
+        A shard responds to a Take only once it has the queue, which its successors inherit.
+        """
         take = pb.Take(consumer=consumer.id, refused=True, copy_number=consumer.copy_number)
         try:
             await self.consumer(namespace, call, number=consumer.id)

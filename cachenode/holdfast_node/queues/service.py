@@ -38,22 +38,23 @@ from holdfast_node.v1.frame_pb2 import Receipt
 
 WAIT_SHARE: Final = 0.5
 ANSWER_SHARE: Final = 0.75
-"""Of a call's time: after these a Take no longer waits for changes, and no longer skips empty shards."""
-GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.2
-"""A Take that may wait, and has confirmed several changes, lets the next ones add up for this long.
+"""The share of a call's timeout after which a Take stops skipping empty shards.
 
-A page has a high fixed cost. Without the pause a quick consumer takes tiny ones.
+After WAIT_SHARE of it, the Take stops waiting for changes.
+"""
+GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.2
+"""How long a waiting Take lets new changes accumulate, per change that it confirmed and at most.
+
+A page has a high fixed cost, and without this pause a fast consumer would take tiny pages.
 """
 
 
 class ChangesService:
-    """See the module docstring."""
-
     def __init__(self, context: NodeContext, queues: Queues, waits: QueueWaits) -> None:
         self._context, self._queues, self._waits = context, queues, waits
 
     def methods(self) -> list[Method]:
-        """What the main port serves."""
+        """Returns the methods that the main port serves."""
         return methods_of(pb, "Changes", {"Take": self._take, "Confirm": self._confirm, "Wait": self._wait})
 
     async def _take(self, request: pb.ChangesTakeRequest, call: Call) -> pb.ChangesTakeResponse:
@@ -73,7 +74,8 @@ class ChangesService:
         if request.receipt or request.refusals:
             receipt = await self._receipt("Take", namespace, request.receipt, call)
             confirmed = await self._confirm_page(receipt, request.refusals, call)
-            self._authorize("Take", namespace, call, request.consumer)  # the receipt may be of another one
+            # The receipt may belong to another consumer.
+            self._authorize("Take", namespace, call, request.consumer)
             request.ClearField("receipt")
             request.ClearField("refusals")
         if request.release and not self._queues.has_readers:
@@ -118,7 +120,7 @@ class ChangesService:
     async def _first_page(
         self, request: pb.ChangesTakeRequest, take: cache_pb2.Take, answer_at: float, call: Call
     ) -> pb.ChangesTakeResponse:
-        """Skips the pages that have nothing to confirm, until `answer_at`."""
+        """Returns the first page with something to confirm, or the page that is reached at `answer_at`."""
         namespace, incarnation, times = request.namespace, self._context.incarnation, []
         is_any_fenced, passed = False, []
         async with aclosing(self._queues.pages(namespace, take, call)) as pages:
@@ -172,7 +174,7 @@ class ChangesService:
         return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(receipt, request.refusals, call))
 
     async def _receipt(self, method: str, namespace: str, data: bytes, call: Call) -> Receipt:
-        """Raises HoldfastError unless the caller may use it."""
+        """Decodes a receipt. Raises HoldfastError unless it is valid and the caller may use it."""
         try:
             receipt = parse(Receipt, data)
         except WireError:
@@ -197,10 +199,11 @@ class ChangesService:
     def _refusals(
         self, refusals: Sequence[cache_pb2.RefusedKey], receipt: Receipt
     ) -> dict[bytes, cache_pb2.RefusedKey]:
-        """By place, with reasons that are not too long. Raises INVALID.
+        """Returns the refusals by place, with long reasons truncated. Raises INVALID for a bad refusal.
 
-        A mistaken key would confirm the change that was meant. Who reads text is likely to send it as `key`,
-        where JSON decodes it as base64. So the receipt of such a page knows its keys.
+        A mistaken key would confirm the change that the caller meant to refuse. A client that reads text is
+        likely to send that text as `key`, which JSON decodes as base64. The receipt of a text page therefore
+        has checksums of its keys.
         """
         if len(refusals) > limits.PAGE_CHANGES_MAX:
             raise messages.invalid(
@@ -243,7 +246,10 @@ class ChangesService:
         return namespace
 
     def _authorize(self, method: str, namespace: str, call: Call, consumer: str = "") -> None:
-        """A job loses what somebody else confirms, so its consumer is only for administrators."""
+        """Raises HoldfastError unless the caller may use the consumer.
+
+        A job's consumer is only for administrators, because the job loses whatever somebody else confirms.
+        """
         caller, act = call.caller, f"Changes/{method}"
 
         def check() -> None:
@@ -298,7 +304,10 @@ def _check_reader(request: pb.ChangesTakeRequest, consumer: Consumer) -> None:
 
 
 def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:
-    """Raises INVALID, also for the other fields that a shard would refuse only after a wait."""
+    """Returns the range of a Take, or raises INVALID.
+
+    It also validates the other fields that a shard would refuse only after a wait.
+    """
     span = KeyRange(getattr(request, "from"), request.until)
     if not request.consumer:
         raise messages.invalid("consumer", "is required")

@@ -1,10 +1,10 @@
 """Waits for something to happen in a change queue, without polling.
 
-A waiter hangs on the replicas of this node and looks at their state after each entry. For a shard without a
-replica here, a node that has one does that.
+A waiter registers with the replicas on this node, and checks their state after each entry. If a shard has no
+replica here, a node that has one does the waiting.
 
-Invariant: only `stored` draws conclusions from a replica, after it has proven to be up to date.
-`for_page` gives a hint, which a linearizable Take follows.
+Invariant: only `stored` draws conclusions from a replica, and only after the replica has proven that it is up
+to date. `for_page` merely gives a hint, which a linearizable Take follows.
 """
 
 from __future__ import annotations
@@ -32,13 +32,19 @@ from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
 
 REVIEW_S: Final = 1.0
-"""A waiter chooses its replicas again this often: they may be cut off, or their node may stop."""
+"""How often a waiter chooses its replicas again, because they may be cut off or their node may stop."""
 DUE_SHARE: Final = 0.75
-"""Of a full page. More changes arrive before it is taken, and those that do not fit need a second one."""
+"""The share of a full page at which gathering ends.
+
+More changes arrive before the page is taken, and any that do not fit would need a second page.
+"""
 
 
 class _Waiters:
-    """Those of one replica. Thousands may wait for their writes, so they look only after a confirmation."""
+    """The callbacks that wait on one replica.
+
+    Thousands of calls may wait for their writes, so their callbacks run only after a confirmation.
+    """
 
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
@@ -59,7 +65,10 @@ class _Waiters:
 
 
 def _revision_to_copy(shard: Shard, place: bytes) -> int:
-    """That of the key if a consumer waits only for its copy, and so may be newer than the key. Else 0."""
+    """Returns the key's revision if a consumer waits only for the key's copy, and otherwise 0.
+
+    Such a consumer may be newer than the key.
+    """
     record, queues = shard.state.get(place), shard.state.queues.values()
     waiting = [name for name, it in shard.state.verdicts(place, shard.state.revision).items() if it is None]
     changes = [queue.change_of(place) for queue in queues if queue.consumer.name in waiting]
@@ -74,7 +83,7 @@ class QueueWaits:
         self._waiters: dict[Shard, _Waiters] = {}
 
     async def for_page(self, request: pb.ChangesTakeRequest, consumer: int, until: float, call: Call) -> None:
-        """Returns when the request's places may have a page, or at `until`."""
+        """Waits until the request's places may have a page, or until the time `until`."""
         context, span = self._context, KeyRange(getattr(request, "from"), request.until)
 
         def has_page(shard: Shard) -> bool:
@@ -103,7 +112,7 @@ class QueueWaits:
                 abandon(asks)
 
     async def gather(self, request: pb.ChangesTakeRequest, consumer: int, timeout_s: float) -> None:
-        """Lets changes add up, unless there are enough for a page or somebody here waits for a write."""
+        """Lets changes accumulate, unless there are enough for a page or a call here waits for a write."""
         span = KeyRange(getattr(request, "from"), request.until)
         entries = self._context.routing.map.overlapping(request.namespace, span)
         shards = [shard for shard in map(self._local, entries) if shard is not None]
@@ -120,7 +129,10 @@ class QueueWaits:
             await self._until(shards, is_due, timeout_s)
 
     async def stored(self, request: pb.ChangesWaitRequest, place: bytes, call: Call) -> None:
-        """Returns when the write is confirmed. Raises HoldfastError."""
+        """Waits until consumers have confirmed the write.
+
+        Raises HoldfastError if it is refused, may have been missed, or is still pending at the deadline.
+        """
         context = self._context
         late = error(Reason.DEADLINE, "the deadline passed before the key's shard answered")
         while (left_s := call.deadline - context.now()) > 0:
@@ -157,7 +169,10 @@ class QueueWaits:
     async def _unconfirmed(
         self, shard: Shard, request: pb.ChangesWaitRequest, place: bytes, left_s: float
     ) -> list[str]:
-        """The consumers that have not confirmed the write after a short wait. Raises HoldfastError."""
+        """Waits briefly, and returns the consumers that have still not confirmed the write.
+
+        Raises HoldfastError if, for example, a consumer has refused it.
+        """
         until = self._context.now() + min(left_s, REVIEW_S)
         try:
             async with asyncio.timeout(left_s):
@@ -202,7 +217,7 @@ class QueueWaits:
         *,
         after_confirm: bool = False,
     ) -> bool:
-        """Waits until the condition holds for a replica, or another task ends. False: the time is over."""
+        """Waits until the condition holds for a replica, or another task ends. Returns False on a timeout."""
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         hung = []
         for shard in shards:
@@ -229,12 +244,12 @@ class QueueWaits:
                     shard.after_entry = None
 
     def _local(self, entry: MapEntry) -> Shard | None:
-        """The replica here, unless it is cut off."""
+        """Returns this node's replica of the shard, or None if there is none or it is cut off."""
         shard = self._context.routing.group(entry.group)
         return shard if shard is not None and not shard.group.stopped and shard.group.has_quorum() else None
 
     def _other_node(self, entry: MapEntry) -> str:
-        """The address of a connected node with a replica, the leader's if possible. Empty: there is none."""
+        """Returns the address of a connected replica, preferably the leader, or '' if there is none."""
         context = self._context
         nodes = [each.node for each in entry.replicas if each.node != context.node]
         nodes = ranked(context, filter(context.is_connected, nodes), entry.leader)

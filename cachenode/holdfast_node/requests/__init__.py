@@ -1,4 +1,4 @@
-"""The one path of a request. It knows no transport.
+"""The path that every request takes through a node, independent of any transport.
 
 A port builds a `Call` (call.py) for a caller (caller.py). Its operations pass the limits of the node
 (admission.py) and reach the executor (executor.py) in batches. The gateway (gateway.py) retries the

@@ -1,10 +1,10 @@
-"""Decides which work a node accepts, which waits, and when the rest should return.
+"""Decides which work a node accepts, which work waits, and when refused callers should retry.
 
-Every frame and every unary operation passes `refusal`, and then the queue of its tenant (tenants/).
-Calls of devices take several operations each, so they first wait in a `Queue`, and are served in batches.
+Every frame and every unary operation passes `refusal`, and then the queue of its tenant (quotas/tenants/).
+Device calls take several operations each, so they first wait in a `Queue`, and are served in batches.
 
-Each refused caller gets a later time than the one before it, at the pace at which calls are served. So a
-fleet that arrives together returns as an even stream.
+Each refused caller gets a later retry time than the one before it, at the pace at which calls are served. A
+fleet that arrives all at once therefore returns as an even stream.
 """
 
 from __future__ import annotations
@@ -24,21 +24,31 @@ from holdfast_node.requests.context import NodeContext
 
 BATCH_MAX: Final = 64
 FEW: Final = 8
-"""A call joins a running batch that has fewer calls left than this, unless others wait."""
+"""The size below which a running batch accepts new calls, provided that no others are waiting."""
 BATCH_S_MAX: Final = 0.5
-"""A call that takes longer is waiting for its shard. Until it ends, calls for that shard hold up no batch.
+"""The longest time that a batch may hold up the next one.
 
-A busy node must stay well below this. Otherwise batches pile up, and all other callers wait behind them.
+A call that takes longer is waiting for its shard. Until it ends, calls for that shard hold up no batch. A
+busy node must stay well below this time, or batches pile up and all other callers wait behind them.
 """
 SLOW_MAX: Final = 256
-"""With this many such calls for one shard, its new ones are refused: their retries would fill the node."""
+"""The most unfinished calls for one shard.
+
+Further calls are refused, because their retries would fill the node.
+"""
 WAITING_MAX: Final = 40_000
-"""A refusal costs half as much as a Sync, so a call waits if its deadline allows it."""
+"""The most calls that may wait.
+
+A refusal costs half as much as a Sync, so a call waits whenever its deadline allows.
+"""
 ARRIVAL_SHARE: Final = 0.4
-"""Of the time of a call, to read it. A fleet that arrives slows the batches down, but only for a while."""
+"""The share of a call's cost that is spent reading it.
+
+An arriving fleet slows the batches down, but only for a while.
+"""
 RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
-"""After this long without a full batch, the times that were given out are forgotten."""
+"""The time without a full batch after which the reserved retry times are forgotten."""
 
 # Retry delay of refused callers: at least this, plus a random part of the time that the node needs for the
 # operations it has accepted.
@@ -49,11 +59,15 @@ BUSY_RETRY_MS_MAX: Final = 1000
 def refusal(
     context: NodeContext, tenant: Tenant, size_bytes: int, operations: int, timeout_ms: int
 ) -> HoldfastError | None:
-    """Why the node has no room for these operations. The caller passes accepted ones to `context.hold`."""
+    """Returns BUSY if the node has no capacity for these operations, and otherwise None.
+
+    The caller must pass accepted operations to `context.hold`.
+    """
     traffic = context.traffic
     if not operations:
         return None
-    # A timeout above the default does not raise the limit: a patient caller must not take the room of others.
+    # A timeout above the default does not raise the limit, so that a caller cannot use it to take others'
+    # capacity.
     milliseconds = max(1000, min(timeout_ms or limits.TIMEOUT_MS_DEFAULT, limits.TIMEOUT_MS_DEFAULT))
     operations_max = limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND * milliseconds // 1000
     bytes_max = int(limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share)
@@ -73,18 +87,18 @@ def refusal(
 
 
 def _fits_reserve(own: int, of_all: int, more: int, room: int) -> bool:
-    """Whether a namespace that holds little may go beyond the room, which others have filled."""
+    """Returns whether a lightly loaded namespace may exceed the capacity that others have filled."""
     is_light = own + more <= room // limits.LIGHT_TENANT_PARTS and own < of_all
     return is_light and of_all + more <= room + room // limits.RESERVE_PARTS
 
 
 def stopped(context: NodeContext) -> HoldfastError | None:
-    """The refusal of a node that shuts down. It still forwards unary calls to other nodes."""
+    """Returns STOPPED if the node is shutting down. Such a node still forwards unary calls to others."""
     return error(Reason.STOPPED, "the node is shutting down") if context.closing else None
 
 
 def retry_after_ms(context: NodeContext) -> int:
-    """A random delay, so that callers refused together do not retry together."""
+    """Returns a random retry delay, so that callers refused together do not retry together."""
     needs_ms = 1000 * context.traffic.in_flight_operations // limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND
     return BUSY_RETRY_MS + random.randrange(max(BUSY_RETRY_MS, min(BUSY_RETRY_MS_MAX, needs_ms)))
 
@@ -95,14 +109,14 @@ def _busy(wait_s: float) -> HoldfastError:
 
 
 class ReturnTimes:
-    """Gives each refused caller a later time than the one before it."""
+    """Gives each refused caller a later retry time than the one before it."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self.reserved_until = 0.0
 
     def refusal(self, waiting: int, call_s: float) -> HoldfastError:
-        """BUSY, with a time behind the waiting calls, each of which takes `call_s`."""
+        """Returns BUSY with a retry time after the waiting calls, each of which takes `call_s`."""
         now = self._now()
         wait_s = max(self.reserved_until - now, waiting * call_s, RETURN_S_MIN) + call_s
         if wait_s >= RETURN_S_MAX:
@@ -112,7 +126,10 @@ class ReturnTimes:
 
 
 class Ticket:
-    """The place of one call. `then` is called when its batch starts, or with BUSY if that is too late."""
+    """A call's position in the queue.
+
+    `then` is called when its batch starts, or with BUSY if that is too late.
+    """
 
     __slots__ = ("call", "group", "has_started", "then")
 
@@ -131,9 +148,9 @@ class Queue:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Ticket] = deque()
         self._working: set[Ticket] = set()
-        self._overdue: set[Ticket] = set()  # of earlier batches
+        self._overdue: set[Ticket] = set()  # The unfinished calls of earlier batches.
         self._started: Counter[int] = Counter()  # calls that have not ended, by group
-        self._timer: asyncio.Handle | None = None  # None: idle
+        self._timer: asyncio.Handle | None = None  # None while the queue is idle.
         self._call_s = 0.0005  # a moving average over full batches
         self._full_at = 0.0
         self._arrivals = 0  # since the batch began
@@ -141,9 +158,9 @@ class Queue:
         self._is_full = False
 
     def enter(self, ticket: Ticket, *, reserves: bool = True) -> None:
-        """Queues a call. Once it has started, call `leave`. Raises BUSY.
+        """Queues a call, or raises BUSY. Once the call has started, its owner must call `leave`.
 
-        reserves: the refusal reserves a time to return; otherwise it names a short one.
+        If `reserves` is true, a refusal reserves a retry time. Otherwise it suggests a short delay.
         """
         self._arrivals += 1
         patience_s = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
@@ -159,7 +176,7 @@ class Queue:
             self._timer = self._loop.call_soon(self._start)
 
     def leave(self, ticket: Ticket) -> None:
-        """The call's work is done, or it waits for other calls. Idempotent."""
+        """Removes a call that has finished or is waiting for other calls. Repeating it has no effect."""
         if ticket.has_started:
             ticket.has_started = False
             self._started[ticket.group] -= 1
@@ -208,11 +225,12 @@ class Queue:
         self._overdue |= self._working
         self._working.clear()
         if self._is_full:
-            took_s = min(self._now() - self._full_at, BATCH_S_MAX)  # more was a pause of the process
+            # Anything longer was a pause of the process.
+            took_s = min(self._now() - self._full_at, BATCH_S_MAX)
             calls = BATCH_MAX + ARRIVAL_SHARE * max(0, self._arrivals - BATCH_MAX)
             self._call_s += (took_s / calls - self._call_s) / 16
         self._timer = self._loop.call_soon(self._start)
 
     def _refusal(self) -> HoldfastError:
-        # Half of the queue, so that the first devices return before it is empty.
+        # Count only half of the queue, so that the first devices return before it is empty.
         return self._times.refusal(len(self._waiting) // 2, self._call_s)

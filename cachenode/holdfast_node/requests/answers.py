@@ -42,10 +42,11 @@ from holdfast_node.shard.writes import Outcomes
 
 log = logging.getLogger(__name__)
 
-# Interval of checks for stalled clients while this stream waits.
+# How often a waiting stream checks for stalled clients.
 CHECK_S = 1.0
 CHECK_S_MIN = 0.02
-# So many results may turn out to be large before the event loop has its turn. Each may have been read.
+# The most results that may turn out to be too large before the event loop gets a turn. Each may have been
+# read.
 SORTED_MAX = 256
 _PERMISSIONS_CHANGED = error(
     Reason.STOPPED, "the permissions may have changed while the read waited: try again"
@@ -54,7 +55,7 @@ _DEFECT = error(Reason.INTERNAL, "a read failed inside the node; its log has the
 
 
 Chunk = tuple[Reply, Sequence[Op], Outcomes, Origin]
-"""Operations of one reply, and their results, which leave together."""
+"""Some operations of one reply with their results, which are sent together."""
 
 
 class Relayed(Protocol):
@@ -71,8 +72,8 @@ class Response(Generic[R]):
     """The results for one response.
 
     Attributes:
-        size_bytes: about the size of its chunks.
-        access_table: the permissions when it is taken; None: they are in doubt.
+        size_bytes: The approximate size of its chunks.
+        access_table: The permissions at the time the response was built, or None if they are in doubt.
     """
 
     __slots__ = ("access_table", "chunks", "relayed", "size_bytes", "taken_at")
@@ -91,7 +92,7 @@ class Response(Generic[R]):
 
 
 class Answers(Generic[R]):
-    """Unsent replies. `wake` is called when there may be something to take."""
+    """A queue of unsent replies. It calls `wake` when a response may be ready."""
 
     def __init__(
         self,
@@ -101,9 +102,10 @@ class Answers(Generic[R]):
         for_gateway: bool = False,
         for_node: bool = False,
     ) -> None:
-        """for_gateway: an error ends only an attempt, so it is not counted.
+        """Creates an empty queue.
 
-        for_node: the answers go to the gateway of another node, which counts the refusals of namespaces.
+        If `for_gateway` is set, errors are not counted, because each ends only one attempt. If `for_node` is
+        set, the responses go to another node's gateway, which counts the refusals for each namespace itself.
         """
         self._context = context
         self._unsent = context.unsent
@@ -157,7 +159,10 @@ class Answers(Generic[R]):
         return self._take(has_room=has_room, tries_pages=True)
 
     def _take(self, *, has_room: bool, tries_pages: bool) -> Response[R]:
-        """Without `tries_pages` a page counts as large, as it would have to be read to find its size."""
+        """Builds one response from the queued replies.
+
+        Without `tries_pages`, a page counts as large, because it would have to be read to find its size.
+        """
         response: Response[R] = Response(self._context)
         had_large, sorted_out = bool(self._large), 0
         full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
@@ -175,7 +180,7 @@ class Answers(Generic[R]):
                 continue
             if reply.at == len(reply.ops):
                 (self._large if has_waited else self._replies).popleft()
-            elif not response.is_empty:  # a result larger than the remaining room starts the next response
+            elif not response.is_empty:  # A result that does not fit starts the next response.
                 break
             else:
                 self._set_back(reply)
@@ -202,7 +207,10 @@ class Answers(Generic[R]):
         self._unsent.release(self)
 
     def _add_relayed(self, response: Response[R], relayed: R, room: int) -> int:
-        """Returns the room that is left for chunks. Such a response reserves no memory, so it stays small."""
+        """Adds a relayed result if it fits, and returns the capacity that is left for chunks.
+
+        A response with relayed results reserves no memory, so it stays small.
+        """
         room = min(room, self._free_bytes) - relayed.unsent_bytes
         if room >= response.size_bytes or response.is_empty:
             response.relayed.append(relayed)
@@ -210,7 +218,10 @@ class Answers(Generic[R]):
         return room
 
     def _add_reads(self, response: Response[R], read: Read, room: int, has_room: bool) -> None:
-        """Takes values until they fill `room`. Only with `has_room` may the last of them exceed it."""
+        """Adds the values of a read until they fill `room`.
+
+        The last value may exceed it only if `has_room` is true.
+        """
         context, shard = self._context, read.shard
         if read.batch.access_table is not response.access_table and not self._is_still_permitted(read):
             read.outcome = read.outcome or _PERMISSIONS_CHANGED
@@ -239,7 +250,7 @@ class Answers(Generic[R]):
             shard.traffic.lease_reads += served
 
     def _add_writes(self, response: Response[R], reply: Settled, room: int, has_room: bool) -> None:
-        """As `_add_reads`. Only results with values may have to wait."""
+        """Adds the results of writes to the response. Only results with values may have to wait."""
         context, shard, results = self._context, reply.shard, reply.outcome
         if reply.owed and not isinstance(results, HoldfastError):
             results = _next_results(reply, results, room, not has_room, response.is_empty)
@@ -283,7 +294,10 @@ class Answers(Generic[R]):
     # ---- statistics -----------------------------------------------------------------
 
     def _measure(self, reply: Reply, ops: Sequence[Op], results: Outcomes) -> tuple[int, int, int]:
-        """Counts the errors. Returns about the size, the number of rows, and how many were served."""
+        """Returns the results' approximate size, the number of items, and how many were served.
+
+        It also counts the errors.
+        """
         rows = len(ops)
         size, unserved = RESULT_BYTES * rows, 0
         for at, result in enumerate(results):
@@ -296,7 +310,7 @@ class Answers(Generic[R]):
         return size, rows, rows - unserved
 
     def _count_unserved(self, reply: Reply, op: Op, result: OpResult | HoldfastError) -> int:
-        """Returns how many rows were refused, were left out, or only counted devices."""
+        """Records errors, and returns how many items were refused, left out, or only counted devices."""
         reason = result.error if isinstance(result, OpResult) else result.reason
         if reason or isinstance(result, HoldfastError):
             self._count_error(reason)
@@ -318,12 +332,12 @@ class Answers(Generic[R]):
     # ---- room -----------------------------------------------------------------------
 
     def _set_back(self, reply: Reply) -> None:
-        """Lets other results pass the next one of the first reply, which needs memory."""
+        """Defers the first reply's next result, which needs memory, so that other results can pass it."""
         if _put_last(reply):
             return
         self._replies.popleft()
         now = self._context.now()
-        # The results of a write exist since it was applied, so it cannot be refused any more.
+        # A write has already been applied, so it can no longer be refused.
         left_s = reply.ends_at - now if isinstance(reply, Read) else math.inf
         refuse_at = now + limits.WAIT_SHARE * left_s
         self._large.append((reply, refuse_at))
@@ -331,7 +345,7 @@ class Answers(Generic[R]):
             self._check_later(refuse_at)
 
     def _renew_ticket(self) -> None:
-        """Is in the queue for memory exactly while a reply waits for it."""
+        """Joins the queue for memory if a reply needs memory, and otherwise leaves it."""
         if not self._large:
             self._leave_queue()
         elif self._ticket is None:
@@ -368,7 +382,10 @@ class Answers(Generic[R]):
 
 
 def _put_last(reply: Reply) -> bool:
-    """Moves a large read behind the others of its batch, which may be small. False: none is left."""
+    """Moves a large read behind the others of its batch, which may be small.
+
+    Returns False if there are no others left.
+    """
     if not isinstance(reply, Read) or reply.at >= (last := len(reply.ops) - 1 - reply.large):
         return False
     ops = reply.ops
@@ -394,9 +411,9 @@ def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alon
 
 
 def _client_result(op: Op, result: OpResult, size_bytes: int) -> OpResult | HoldfastError:
-    """The result of a write as the client receives it: an error if its values cannot be returned.
+    """Returns a write's result for the client, or an error if its values cannot be returned.
 
-    size_bytes: total size of the values in the result.
+    `size_bytes` is the total size of the values in the result.
     """
     if size_bytes > limits.ANSWER_BYTES_MAX:
         if result.revision:

@@ -31,11 +31,14 @@ from holdfast_node.requests.stages import COLLECT
 from holdfast_node.shard.deadlines import Deadlines
 
 REFUSAL_S: Final = 100e-6
-"""About what a refused call costs the node, from its first byte to its status."""
+"""The approximate time that a refused call costs the node, from its first byte to its status."""
 TIMER_S: Final = 0.005
-"""Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
+"""The granularity to which timers are rounded up, so that the shard's own response at a deadline is first."""
 DEADLINE_STEP_S: Final = 0.05
-"""Writes of a caller's session share a batch only within one step, because its deadline is what ends them."""
+"""The width of the deadline window within which writes of a caller's session may share a batch.
+
+It is narrow because the batch's deadline is what ends them.
+"""
 
 
 class Arrivals:
@@ -48,7 +51,10 @@ class Arrivals:
         refuse: Callable[[Request, HoldfastError], None],
         expire: Callable[[Request], None],
     ) -> None:
-        """start: makes the first attempt of requests of one cohort. refuse, expire: end a request."""
+        """Stores the callbacks.
+
+        `start` makes the first attempt for requests of one cohort, and `refuse` and `expire` end a request.
+        """
         self._context = context
         self._start = start
         self._refuse = refuse
@@ -57,15 +63,16 @@ class Arrivals:
         self._deadlines: Deadlines[Cohort] = Deadlines(context.now, context.call_at)
 
     def add(self, request: Request) -> None:
-        """Starts or refuses a decoded request after this has returned. Raises HoldfastError."""
+        """Adds a decoded request, which is started or refused after this returns. May raise HoldfastError."""
         asked, call, op = request.asked, request.call, request.op
         # Only similar deadlines share a batch, because its deadline decides how long it may wait.
         if asked.session and request.is_write:
             deadline_class = int(call.deadline / DEADLINE_STEP_S)
         else:
             deadline_class = int(1000 * (call.deadline - self._context.now())).bit_length()
-        # Writes that return values stay apart, because a lack of memory for one refuses the later ones. So do
-        # the rows of a PutMany: the shard may slow them down, but not a single write with them.
+        # Writes that return values stay apart, because a lack of memory for one refuses the later ones. The
+        # items of a PutMany stay apart too: the shard may slow them down, and must not slow down a single
+        # write with them.
         kind = None
         if op.kind != GET:
             kind = request.is_write, answers_values(op), asked.is_row, op.feature and op.consumer
@@ -166,7 +173,7 @@ class Arrivals:
     # ---- in the queue of their tenant: see `Source` ----
 
     def _enqueue(self, queue: Queue, requests: list[Request]) -> None:
-        """Each renewal enters the queue alone, so that it may go first."""
+        """Adds requests to their tenant's queue. Each renewal enters alone, so that it may go first."""
         renewals, others = [], []
         for request in requests:
             if request.is_write and upkeep_of(request.op) is Upkeep.RENEWAL:
@@ -201,7 +208,7 @@ class Arrivals:
     def refuse_piece(
         self, requests: list[Request], _: list[Op | DecodeError], refusal: HoldfastError, /
     ) -> None:
-        """The delay slows down a caller that ignores refusals."""
+        """Refuses a queued request after a delay, which slows down a caller that ignores refusals."""
         (request,) = requests
         assert request.cohort.tenant is not None, "it was admitted"
         now = self._context.now()

@@ -11,13 +11,11 @@ from holdfast_node.tracing import slow
 
 
 class AttemptTimes:
-    """Receives the beginnings and ends of attempts."""
-
     def __init__(self, context: NodeContext) -> None:
         self._context = context
 
     def start_spans(self, request: Request, batch: RequestBatch) -> None:
-        """For the attempt of a traced call."""
+        """Starts the spans for an attempt of a traced call."""
         tracer, call = self._context.tracer, request.call
         assert tracer is not None, "it has started the call's spans"
         began = self._context.now() if request.is_retried else call.waits_since
@@ -28,13 +26,16 @@ class AttemptTimes:
     def note_answer(
         self, request: Request, batch: RequestBatch, reply: Reply | None, failure: HoldfastError | None
     ) -> None:
-        """reply: of this node's executor; None: the batch was forwarded."""
+        """Records the end of an attempt that has a result.
+
+        `reply` comes from this node's executor, or is None if the batch was forwarded.
+        """
         now = self._context.now()
         if not request.is_over:
             reason = failure.reason.name if failure else ""
             self.note_attempt(request, batch, reply, reason, now)
         elif reply is not None and now >= request.call.deadline:
-            # It has expired before its batch. Only this reply shows what it was waiting for.
+            # The request expired before its batch did. Only this reply shows what it was waiting for.
             self.note_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
 
     def note_attempt(
@@ -59,7 +60,10 @@ class AttemptTimes:
             context.slow.add(timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else asked))
 
     def note_failure(self, request: Request, failure: HoldfastError) -> None:
-        """Lists a slow request that ends after no attempt or several. A single one has been listed."""
+        """Lists a slow request that failed after no attempt or several.
+
+        A single attempt is already listed.
+        """
         began, now = request.call.waits_since, self._context.now()
         if request.attempt_count == 1:
             return

@@ -28,14 +28,15 @@ Times = tuple[float, EntryTimes | None, EntryTimes | None]
 
 
 class Batch:
-    """What the operations of a batch share. The fields are those of holdfast.v1.StreamRequest.
+    """What the operations of a batch share. Most fields come from holdfast.v1.StreamRequest.
 
     Attributes:
-        began, deadline: monotonic seconds.
-        units: of its namespace when its operations were decoded.
-        access_table: the permissions by which its first operations were checked.
-        earlier: of a batch that runs in pieces: the latest writes of each shard. Later reads wait for them.
-        reply: receives the replies, possibly before `Executor.run` returns.
+        began: When the batch began, in monotonic seconds.
+        deadline: When the batch times out, in monotonic seconds.
+        units: The units that its namespace had when its operations were decoded.
+        access_table: The permissions against which its first operations were checked.
+        earlier: If the batch runs in chunks, its latest writes in each shard. Later reads wait for them.
+        reply: The callback for the replies. It may be called before `Executor.run` returns.
     """
 
     __slots__ = (
@@ -68,40 +69,44 @@ class Batch:
         self.units: Units | None = None
         self.access_table: object = None
         self.earlier: dict[Shard, Write] | None = None
-        self.spans: dict[int, list[Span]] | None = None  # of traced operations, by sequence
+        self.spans: dict[int, list[Span]] | None = None  # The spans of traced operations, by sequence.
         self._decoded_token: Token | HoldfastError | None = None
 
     def decoded_token(self, context: NodeContext) -> Token | HoldfastError:
-        """Decodes it once for all shards, since it has an entry for each. The error is BAD_TOKEN."""
+        """Returns the decoded session token, or a BAD_TOKEN error.
+
+        The token has an entry for each shard, so it is decoded only once for all of them.
+        """
         if self._decoded_token is None:
             try:
                 self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
             except HoldfastError as problem:
-                problem.__traceback__ = problem.__context__ = None  # they would keep it parsed, in a cycle
+                # These would keep the parsed token alive in a cycle.
+                problem.__traceback__ = problem.__context__ = None
                 self._decoded_token = problem
         return self._decoded_token
 
     def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
-        """Replies to operations that have reached no shard."""
+        """Replies with an error to operations that have reached no shard."""
         if ops:
             self.reply(Settled(self, None, ops, problem))
 
     def refuse_sequences(self, sequences: Iterable[int], problem: HoldfastError) -> None:
-        """The same for operations that were not decoded."""
+        """Replies with an error to operations that were not decoded, given their sequence numbers."""
         self.refuse([Op(sequence, 0, b"") for sequence in sequences], problem)
 
 
 class Settled(Struct, eq=False):
-    """The outcome of the writes of a batch in one shard, or a refusal before any shard.
+    """The outcome of a batch's writes in one shard, or a refusal before they reached any shard.
 
     Attributes:
-        outcome: the results, or the error for all operations.
-        owed: bytes reserved for values in the results.
-        at: how many of `ops` have had their results.
-        times: None: it was refused immediately.
+        outcome: The results, or the error for all operations.
+        owed: The bytes reserved for values in the results.
+        at: How many of `ops` have had their results.
+        times: The timings of the writes, or None if they were refused immediately.
     """
 
-    batch: Any  # of its owner's subclass of Batch
+    batch: Any  # An instance of its owner's subclass of Batch.
     shard: Shard | None
     ops: Sequence[Op]
     outcome: Outcomes | HoldfastError
@@ -116,7 +121,10 @@ Reply = Settled | Read
 
 
 def time_spent(reply: Reply, now: float) -> slow.Parts:
-    """Where the time went. The wait behind a slow entry counts for what that entry was waiting for."""
+    """Returns where a reply's time went.
+
+    The wait behind a slow entry is attributed to whatever that entry was waiting for.
+    """
     if isinstance(reply, Read):
         return [(slow.QUEUE, reply.started_at), (slow.BARRIER, reply.settled_at or now), (slow.ANSWER, now)]
     ready, entry, behind = reply.times or (now, None, None)
@@ -126,7 +134,7 @@ def time_spent(reply: Reply, now: float) -> slow.Parts:
 
 
 def timed(reply: Reply, now: float, at: int | None = None) -> slow.Timed:
-    """The breakdown of a reply that has been encoded. at: only of this operation."""
+    """Returns the timing breakdown of an encoded reply, or only of its operation at index `at`."""
     batch = reply.batch
     ops = reply.ops if at is None else reply.ops[at : at + 1]
     return slow.Timed(
@@ -149,14 +157,17 @@ def _reason(reply: Reply, at: int) -> str:
 
 
 def _parts_of(entry: EntryTimes, until: float) -> slow.Parts:
-    """The leader's disk and the followers work at the same time. The disk counts first."""
+    """Splits an entry's time into queue, disk and quorum.
+
+    The leader's disk and the followers work at the same time, and the overlap is attributed to the disk.
+    """
     committed = min(entry.committed_at or until, until)
     durable = min(entry.durable_at or committed, committed)
     return [(slow.QUEUE, entry.proposed_at), (slow.DISK, durable), (slow.QUORUM, committed)]
 
 
 def refusable(data: Sequence[bytes], decoded: Sequence[Op | DecodeError]) -> list[Op]:
-    """Returns the operations for `Batch.refuse`. Of an invalid one, only the sequence remains."""
+    """Returns the operations to pass to `Batch.refuse`. An invalid one keeps only its sequence number."""
     return [
         op if isinstance(op, Op) else Op(messages.sequences_of((encoded,))[0], 0, b"")
         for encoded, op in zip(data, decoded, strict=True)

@@ -22,7 +22,7 @@ _DEFAULT_S, _MAX_S = limits.TIMEOUT_MS_DEFAULT / 1000, limits.TIMEOUT_MS_MAX / 1
 IDEMPOTENCY_KEY: Final = "idempotency-key"
 NAMESPACE_KEY: Final = "holdfast-namespace"
 PUSHBACK_KEY: Final = "grpc-retry-pushback-ms"
-"""How long a retry policy waits. Negative: it must not retry."""
+"""The trailer that tells a retry policy how long to wait. A negative value forbids the retry."""
 
 Trailers = tuple[tuple[str, str | bytes], ...]
 
@@ -46,7 +46,10 @@ class Code(IntEnum):
 
 
 class StatusError(Exception):
-    """Ends a call with a gRPC status other than OK. reason: of the HoldfastError behind it, or 0."""
+    """Ends a call with a gRPC status other than OK.
+
+    `reason` comes from the underlying HoldfastError, or is 0.
+    """
 
     def __init__(self, code: Code, message: str, trailers: Trailers = (), reason: int = 0) -> None:
         super().__init__(message)
@@ -60,18 +63,18 @@ class Stream(Protocol):
     """The messages of a streaming call, as bytes."""
 
     async def read(self) -> Any:
-        """The next request, or EOF."""
+        """Returns the next request, or EOF."""
 
     async def write(self, data: bytes, /) -> None:
-        """Sends a response. Waits while the client has no room for it."""
+        """Sends a response, waiting until the client can accept it."""
 
 
 class Metadata(Struct, frozen=True):
-    """The two headers that change what a request means, unchecked. None: it was not sent.
+    """The two headers that change what a request means. Each is unvalidated, or None if it was not sent.
 
     Attributes:
-        arrived: when the headers were read, in monotonic seconds.
-        may_be_old: whether the request may have waited through a pause of this node.
+        arrived: When the headers were read, in monotonic seconds.
+        may_be_old: Returns whether the request may have waited through a pause of this node.
     """
 
     idempotency_key: str | None
@@ -83,28 +86,32 @@ class Metadata(Struct, frozen=True):
     def of(
         cls, headers: Mapping[str, str], arrived: float, may_be_old: Callable[[], bool]
     ) -> Metadata | None:
-        """None: neither was sent."""
+        """Extracts the two headers, or returns None if neither was sent."""
         found = headers.get(IDEMPOTENCY_KEY), headers.get(NAMESPACE_KEY)
         return None if found == (None, None) else cls(*found, arrived, may_be_old)
 
 
 class Call:
-    """A port builds it, and calls `end` when the last response has left or the client has gone.
+    """The caller, deadline and options of one call.
+
+    A port builds it, and calls `end` when the last response has been sent or the client has gone.
 
     Attributes:
-        timeout_s: as the client has set it; None: it has set none.
-        deadline: when a unary call must have its answer, in monotonic seconds.
-        paused_s: how long its request, or the latest of its stream, has waited through pauses of the node.
-        is_admitted: it continues a call that was admitted, so limits charge it but do not refuse it.
-        is_forwarded: another node has forwarded it, so it is not forwarded again.
-        is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
-        needs_majority: it has the header `holdfast-majority`, so a node outside the majority refuses it.
-        stream: of a streaming method.
-        waits_since: `began`, or earlier if it is a step of a call that has waited before.
-        traceparent, tracestate: the headers, unchecked.
-        spans: of the traced calls that it serves; most have none.
-        is_over: `end` was called.
-        clearance: how its service has checked the caller; None: it has not.
+        timeout_s: The timeout that the client set, or None.
+        deadline: When a unary call must have its response, in monotonic seconds.
+        paused_s: How long the request, or the stream's latest request, waited through pauses of the node.
+        is_admitted: Whether it continues an admitted call, so that limits charge it but do not refuse it.
+        is_forwarded: Whether another node forwarded it, in which case it is not forwarded again.
+        is_repeated: Whether the gRPC client has sent it before. The outcome of that attempt is unknown.
+        needs_majority: Whether it has the header `holdfast-majority`, so that a node outside the majority
+            refuses it.
+        stream: The messages of a streaming method.
+        waits_since: The same as `began`, or earlier for a step of a call that has already waited.
+        traceparent: The unvalidated `traceparent` header.
+        tracestate: The unvalidated `tracestate` header.
+        spans: The spans of the traced calls that it serves. Most calls have none.
+        is_over: Whether `end` has been called.
+        clearance: The record of how its service authorized the caller, or None if it has not.
     """
 
     __slots__ = (
@@ -148,7 +155,7 @@ class Call:
 
     @property
     def idempotency_key(self) -> str:
-        """Empty: it has none."""
+        """The call's idempotency key, or '' if it has none."""
         return (self.metadata and self.metadata.idempotency_key) or ""
 
     @property
@@ -157,7 +164,7 @@ class Call:
         return self.is_over
 
     def is_given_up(self, now: float) -> bool:
-        """Whether its caller has gone or its time is over. No attempt of a write may then start."""
+        """Returns whether the caller has gone or the deadline has passed. No write attempt may start then."""
         return self.is_abandoned or now >= self.deadline
 
     @property
@@ -166,7 +173,7 @@ class Call:
         return False
 
     def deduct_pauses(self) -> None:
-        """Takes `paused_s` off the time of a unary call. Raises STOPPED if none is left."""
+        """Subtracts `paused_s` from a unary call's timeout. Raises STOPPED if no time is left."""
         if self.paused_s >= self.deadline - self.began:
             raise too_old()
         self.deadline -= self.paused_s
@@ -174,7 +181,7 @@ class Call:
             self.timeout_s -= self.paused_s
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
-        """Sends the response of a unary call, or the status. None: a stream has ended well."""
+        """Sends the response of a unary call, or an error status. None ends a stream successfully."""
         raise NotImplementedError("only the calls of a gRPC port have a status")
 
     async def send(self, response: Any) -> None:
@@ -189,14 +196,17 @@ class Call:
             self._at_end += (act,)
 
     def end(self) -> None:
-        """The call has ended. Idempotent."""
+        """Marks the call as over and runs its `on_end` callbacks. Calling it again has no effect."""
         acts, self._at_end, self.is_over = self._at_end, (), True
         for act in acts:
             act()
 
 
 class Step(Call):
-    """One operation of a call that a service carries out in several. Ending it releases its answer."""
+    """One of several operations with which a service carries out a call.
+
+    Ending it releases the memory of its response.
+    """
 
     __slots__ = ("_whole",)
 
@@ -215,6 +225,6 @@ class Step(Call):
 
 
 def too_old() -> HoldfastError:
-    """The refusal of a request whose caller may have given it up while the node was paused."""
+    """Returns the error for a request that its caller may have abandoned while the node was paused."""
     message = "the node was paused and cannot tell how old this request is: retry it, at any node"
     return error(Reason.STOPPED, message, retry_after_ms=1000)

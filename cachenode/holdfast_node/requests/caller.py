@@ -1,11 +1,12 @@
-"""The caller, and the checks and audit records of that caller's operations.
+"""Identifies the caller, checks its permissions, and writes the audit records of its operations.
 
-In this order, a call is from:
-1. whoever a node forwards it for. A node proves itself by a secret whose hash it has sent in its hello, over
-   mutual TLS. gRPC can only require client certificates or ignore them, so one is not always at hand.
-2. the user of its API token.
-3. the local administrator, if it comes through the Unix socket in the data directory.
-4. the holder of its certificate: see access/identity.py.
+The caller is the first of these that applies:
+- The caller for whom a node forwards the call. A node proves its identity with a secret, whose hash it has
+  sent in its hello over mutual TLS. A client certificate is not always available, because gRPC can only
+  require client certificates or ignore them.
+- The user of the call's API token.
+- The local administrator, if the call comes through the Unix socket in the data directory.
+- The holder of the call's certificate (see access/identity.py).
 
 Invariant: permissions are checked before anything else is looked up, so a refusal is the same whether or not
 the namespace or key exists.
@@ -33,7 +34,8 @@ from holdfast_node.shard.writes import Outcomes, WriteDone
 _CLEARED: Final = ":cleared"
 _VERSION_DIGITS_MAX: Final = 20
 _NOBODY: Final = Claim()
-_BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")  # for the id of the cluster; it sees no shard
+# A joining node may read the map to learn the cluster's ID. It sees no shards.
+_BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")
 _BEFORE_RESTORE: Final = (
     "the cluster is unavailable until `holdfast backup restore` has finished: until then only admin may"
     " call, with its certificate or through admin.sock"
@@ -41,14 +43,16 @@ _BEFORE_RESTORE: Final = (
 
 
 class Credentials(NamedTuple):
-    """What a port knows about a caller. None: the call has no such header.
+    """What a port knows about a caller. A header's field is None if the call lacks that header.
+
+    `node_secret`, `acting_for` and `evidence` are the headers of a forwarding node.
 
     Attributes:
-        authorization: the header with an API token.
-        node_secret, acting_for, evidence: the headers of a node that forwards.
-        certificate, holder: what TLS has verified, and whose it is.
-        is_local: it has come through the Unix socket in the data directory.
-        peer: the client's address, for the audit log.
+        authorization: The header with an API token.
+        certificate: The client certificate that TLS has verified.
+        holder: The owner of that certificate.
+        is_local: Whether the call came through the Unix socket in the data directory.
+        peer: The client's address, for the audit log.
     """
 
     authorization: str | None = None
@@ -62,14 +66,17 @@ class Credentials(NamedTuple):
 
 
 class Clearance(NamedTuple):
-    """A check that a caller has passed, by this version of the permissions. It raises HoldfastError."""
+    """A check that a caller has passed under this version of the permissions.
+
+    `check` repeats it, and raises HoldfastError if it fails.
+    """
 
     version: int
     check: Callable[[], object]
 
 
 def proof_of(secret: str) -> bytes:
-    """What a node with this secret sends in its hello."""
+    """Returns the hash that a node with this secret sends in its hello."""
     return hashlib.sha256(secret.encode(errors="replace")).digest()
 
 
@@ -79,14 +86,14 @@ class Caller:
     _clearance: Clearance | None = None
 
     def __init__(self, gate: Gate, credentials: Credentials, is_proof: Callable[[bytes], bool]) -> None:
-        """is_proof: whether a member has sent this in its hello."""
+        """Creates a caller. `is_proof` tells whether a member has sent a given hash in its hello."""
         self._gate = gate
         self._credentials = credentials
         self._is_proof = is_proof
         self._is_cleared = self._is_node = False
         self._evidence = credentials.evidence
         self.has_node_secret = credentials.node_secret is not None
-        """Only then can `is_node` and `claim` raise."""
+        """Whether the call carries a node's secret. Only then can `is_node` and `claim` raise."""
 
     @property
     def is_node(self) -> bool:
@@ -114,18 +121,18 @@ class Caller:
 
     @property
     def is_local(self) -> bool:
-        """Whether it has come through the Unix socket, whose permissions are in no table."""
+        """Whether the call came through the Unix socket, whose permissions are not in the access table."""
         return self._credentials.is_local
 
     @property
     def keys(self) -> tuple[str, ...]:
-        """Of its certificate and the CAs of that."""
+        """The keys of the caller's certificate and of its CAs."""
         return self._credentials.certificate.keys if self._credentials.certificate else ()
 
     def joining(self, request: JoinClusterRequest | None) -> Caller:
-        """The caller of ListNodes or JoinCluster. For these, a node counts before it is a member.
+        """Returns the caller for ListNodes or JoinCluster, which accept a node before it is a member.
 
-        Limits the request to the host and the ids of its certificate.
+        It also restricts the request to the host and the IDs in the node's certificate.
         """
         certificate, holder = self._credentials.certificate, self._credentials.holder
         is_forwarded = holder.name == NODE and self.has_node_secret
@@ -142,7 +149,10 @@ class Caller:
         return Caller(self._gate, as_node, self._is_proof)
 
     def of_frame(self, forwarded_for: str, evidence: str) -> Caller:
-        """The caller of one frame of this stream. Raises HoldfastError."""
+        """Returns the caller of one frame of this stream.
+
+        Raises HoldfastError if a forwarding node is refused.
+        """
         if not self.is_node:
             return self
         other = Caller(self._gate, self._credentials, self._is_proof)
@@ -153,9 +163,10 @@ class Caller:
         return other
 
     def check_forwarder(self) -> None:
-        """If this node cannot check again, the forwarding node must have used equally new permissions.
+        """Raises STOPPED if the forwarding node used outdated permissions for a check we cannot repeat.
 
-        That is the work of a service, and the certificate if a node of release 0.3.0 or earlier forwards.
+        This node cannot repeat the checks of a service, nor the check of the certificate if the forwarding
+        node runs release 0.3.0 or earlier.
         """
         gate, version = self._gate, self._evidence.partition(" ")[0]
         if self._is_cleared:
@@ -173,14 +184,15 @@ class Caller:
             raise error(Reason.STOPPED, message)
 
     def passed(self, check: Callable[[], object]) -> Clearance:
-        """For `Call.clearance`, right after the check."""
+        """Returns the `Call.clearance` for a check that the caller has just passed."""
         return Clearance(self._gate.table.version, check)
 
     def cleared(self, namespace: str, clearance: Clearance | None) -> Caller:
-        """The same caller with permission on all keys, for a service that has made its own checks.
+        """Returns this caller with permission on all keys, for a service that has made its own checks.
 
-        It is this node unless its name matters, so that the operations of many callers can share a batch.
-        A call can wait for long, so `check` repeats the service's checks once the permissions have changed.
+        The result acts as this node unless the caller's name matters, so that the operations of many callers
+        can share a batch. A call can wait for a long time, so `check` repeats the service's checks if the
+        permissions have changed.
         """
         other = Caller(self._gate, self._credentials, self._is_proof)
         settings = self._gate.settings_of(namespace)
@@ -200,21 +212,22 @@ class Caller:
 
     @property
     def device(self) -> str:
-        """The one that its credential names; empty: none."""
+        """The device that the caller's credential names, or '' if it names none."""
         return self._gate.identify(self.claim).device
 
     def forwarded(self) -> str:
-        """What a node is told when a call is forwarded to it: `vouched`, a space and `evidence`."""
+        """Returns the caller's identity for a forwarded call: `vouched`, a space, and `evidence`."""
         return f"{self.vouched()} {self.evidence()}"
 
     def evidence(self) -> str:
-        """The version of the permissions that this node checks by, and the keys of the certificate."""
+        """Returns this node's version of the permissions, followed by the keys of the certificate."""
         return f"{self._gate.table.version} {self.claim.keys}".rstrip()
 
     def vouched(self) -> str:
-        """The caller as this node has checked it.
+        """Returns the caller's identity as this node has verified it.
 
-        USER[/DEVICE]:TOKEN_ID[:cleared]. To a node that knows no such devices, USER/DEVICE is no user.
+        The format is USER[/DEVICE]:TOKEN_ID[:cleared]. A node that does not know such devices treats
+        USER/DEVICE as an unknown user.
         """
         claim = self.claim
         if claim is _NOBODY:
@@ -225,19 +238,25 @@ class Caller:
 
     @cached_property
     def batch_key(self) -> tuple[object, ...]:
-        """Callers with equal keys pass and fail the same checks. Raises as `claim`."""
+        """A key that is equal for callers that pass and fail the same checks. It can raise like `claim`."""
         checked_by = self._clearance and self._clearance.version
         return *self.claim, self._is_cleared, checked_by, self.is_node, self.is_local
 
     def is_audited_like(self, other: Caller, namespace: str) -> bool:
-        """Whether the audit log would say the same of their writes, given equal `batch_key`s."""
+        """Returns whether the audit log would record the same for both callers' writes.
+
+        The callers must have the same `batch_key`.
+        """
         is_same_peer = self._credentials.peer == other._credentials.peer
         return is_same_peer or not self._gate.settings_of(namespace).audit_writes
 
     # ---- checks ----
 
     def grants(self, act: str) -> Grants:
-        """Its permissions. act: what it has asked for, for the audit log."""
+        """Returns the caller's permissions, or raises if it is not authenticated.
+
+        `act` names the requested action for the audit log.
+        """
         found = self._gate.identify(self.claim)
         if found.grants is None:
             if found.is_shut_out:
@@ -249,27 +268,31 @@ class Caller:
             if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.problem:
                 raise self.refused_certificate({"act": act})
             if self._gate.awaits_restore and self._gate.restore.founder_only:
-                raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})  # its user may come
+                # The restore may still bring the caller's user.
+                raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})
             raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
         if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
             raise self.refused_certificate({"act": act})
         return found.grants
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
-        """The recorded refusal of a known caller."""
+        """Records in the audit log that a known caller was denied, and returns the error."""
         who = f"device {self.device!r}" if self.device else f"user {self.name}"
         message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows your permissions"
         return self._refused(Reason.PERMISSION_DENIED, message, fields)
 
     def refused_certificate(self, fields: dict[str, Any]) -> HoldfastError:
-        """The recorded refusal of a caller whose certificate is neither a user's nor a node's."""
+        """Returns the error for a certificate that is neither a user's nor a node's.
+
+        The refusal is audited, unless the caller has a node's secret.
+        """
         message = f"the certificate {self._credentials.holder.problem}"
         if self.has_node_secret:  # this node may not know a new member yet
             return error(Reason.STOPPED, f"the calling node is refused: {message}")
         return self._refused(Reason.UNAUTHENTICATED, message, fields)
 
     def unproven(self, message: str, fields: dict[str, Any]) -> HoldfastError:
-        """The recorded refusal of a caller whose credentials are not enough here."""
+        """Records in the audit log that the caller's credentials are insufficient, and returns the error."""
         return self._refused(Reason.UNAUTHENTICATED, message, fields)
 
     def _refused(self, reason: Reason, message: str, fields: dict[str, Any]) -> HoldfastError:
@@ -278,7 +301,10 @@ class Caller:
         return error(reason, message)
 
     def enter(self, namespace: str) -> KeyRights:
-        """Its permissions in a namespace that is open to it."""
+        """Returns the caller's permissions in a namespace.
+
+        Raises if it has none, or if the namespace is closed to it.
+        """
         grants = self.grants("use keys")
         rights = (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
         if not any(rights):
@@ -291,7 +317,10 @@ class Caller:
         return rights
 
     def check(self, namespace: str, op: Op, skip: int) -> None:
-        """Checks one operation. skip: how many bytes of a place come before its key."""
+        """Raises unless the caller may perform the operation.
+
+        `skip` is the number of bytes in a place that precede its key.
+        """
         if self._clearance is not None and self._clearance.version != self._gate.table.version:
             self._clearance.check()
         rights = self.enter(namespace)
@@ -301,30 +330,36 @@ class Caller:
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 
     def lacks(self, namespace: str, op: Op, skip: int) -> bool:
-        """Whether a known caller lacks a permission for the operation. Records nothing."""
+        """Returns whether a known caller lacks a permission for the operation. Nothing is audited."""
         grants = self._gate.identify(self.claim).grants
         return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
 
     def rights_to(self, namespace: str) -> KeyRights:
-        """The prefixes that it may read and write. Records nothing."""
+        """Returns the prefixes that the caller may read and write. Nothing is audited."""
         grants = self._gate.identify(self.claim).grants
         return KeyRights() if grants is None else grants.to_keys(namespace)
 
     def is_device_in(self, namespace: str) -> bool:
-        """Whether it has the permission `device` there. Records nothing."""
+        """Returns whether the caller has the `device` permission in the namespace. Nothing is audited."""
         grants = self._gate.identify(self.claim).grants
         return grants is not None and grants.is_device_in(namespace)
 
     def may_use(self, namespace: str) -> bool:
-        """Whether it has a permission for some keys there, or for its own document. Records nothing."""
+        """Returns whether the caller may use some keys of the namespace, or its own document.
+
+        Nothing is audited.
+        """
         return any(self.rights_to(namespace)) or self.is_device_in(namespace)
 
     def usable(self, namespace: str) -> KeyRights:
-        """The prefixes that it may read and write now; none if `check` must decide. Records nothing."""
+        """Returns the prefixes that the caller may read and write now, or none if `check` must decide.
+
+        Nothing is audited.
+        """
         gate = self._gate
         try:
             grants = gate.identify(self.claim).grants
-        except HoldfastError:  # it has the secret of no known node
+        except HoldfastError:  # The caller's secret belongs to no known node.
             return KeyRights()
         is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
         if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
@@ -332,7 +367,7 @@ class Caller:
         return (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
 
     def visible(self, shards: ShardMap) -> ShardMap:
-        """The map without the namespaces that it must not know of."""
+        """Returns the shard map without the namespaces that the caller must not know about."""
         if not self._gate.enabled or (grants := self.grants("read the map")).may_monitor:
             return shards
         return ShardMap(shards.epoch, (shard for shard in shards.shards if grants.sees(shard.namespace)))
@@ -346,15 +381,21 @@ class Caller:
         return who | {"certificate": self.keys[0]} if self.keys and not self.has_node_secret else who
 
     def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:
-        """Call before an act; the result records it. Raises HoldfastError if the audit log has no room."""
+        """Returns a function that records an action in the audit log.
+
+        Call this before the action, because it raises HoldfastError if the audit log is full.
+        """
         audit, who = self._gate.audit, self._who()
         assert audit is not None, "a node that serves has one"
-        if self.name != LOCAL:  # who must be able to repair things
+        if self.name != LOCAL:  # The local administrator must always be able to make repairs.
             audit.check_room()
         return lambda fields: audit.record(event, {**who, **fields})
 
     def writing(self, namespace: str, ops: list[Op], skip: int, done: WriteDone) -> tuple[WriteDone, str]:
-        """`done` and `author` for `Shard.write`, by the settings of the namespace. Raises as `recorder`."""
+        """Returns the `done` and `author` for `Shard.write`, as the namespace's audit settings require.
+
+        Raises HoldfastError if the audit log is full.
+        """
         settings = self._gate.settings_of(namespace)
         author = "/".join(filter(None, (self.name, self.device))) if settings.keep_authors else ""
         if not settings.audit_writes:
@@ -385,7 +426,7 @@ def _forwarded(text: str, evidence: str) -> Claim:
 
 
 def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:
-    """An operation for the audit log: its keys, never its values."""
+    """Describes an operation for the audit log, with its keys but never its values."""
     fields: dict[str, Any] = {"act": KIND_NAMES[op.kind], "namespace": namespace}
     if op.kind in QUEUE_KINDS:
         return fields | {"consumer": op.consumer}

@@ -35,7 +35,7 @@ from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.tracing.spans import Tracer
 
 CUT_OFF = "cut_off"
-"""The `field` of `cut_off_refusal`."""
+"""The `field` of the error that `cut_off_refusal` returns."""
 FORMING_S = 2.0
 """How long a request waits for the first election of a new cluster."""
 
@@ -45,28 +45,33 @@ class NodeContext:
     """The node that a request has reached.
 
     Attributes:
-        cluster_id, node: identify the node in responses.
-        routing: the shard map and the local replicas of shards.
-        traffic: counters of requests, responses and errors.
-        now: monotonic seconds; all deadlines use this clock.
-        wall_ms: wall clock in ms, used only for groups that have no clock of their own yet.
-        address_of: the gRPC address of a node; empty if unknown.
-        is_connected: whether the given node answers on the connection between the two.
-        unreachable: the nodes that calls cannot be forwarded to; see reachability.py.
-        loss_listeners: called when there are more of those.
-        closing: the node is shutting down and refuses new requests with STOPPED.
-        feature_level: the active one.
-        incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
-        joined_at: of a node that has joined a running cluster, the address for other nodes.
-        stored: the namespace and prefix of each consumer that stores.
-        range_guards: by namespace, what raises HoldfastError if a range of a shard must not be deleted.
-        gate: decides who may do what.
-        is_node_proof: see `Caller`.
-        direct_address: where clients reach the direct path; empty: it is off.
-        unsent, outboxes: the memory of responses, and that of events for watchers.
-        buffers_share: of the usual limit on unanswered requests; below 1 while memory is short.
-        slow: the latest slow operations. tracer: None while tracing is off.
-        tenants: how the namespaces share this node.
+        cluster_id: The cluster's ID, for responses.
+        node: This node's ID, for responses.
+        routing: The shard map and the local replicas of shards.
+        traffic: The counters of requests, responses and errors.
+        now: The monotonic clock, in seconds. All deadlines use it.
+        wall_ms: The wall clock in ms, used only for groups that have no clock of their own yet.
+        address_of: Returns the gRPC address of a node, or '' if it is unknown.
+        is_connected: Returns whether a node responds on its connection to this one.
+        unreachable: The nodes that calls cannot be forwarded to (see reachability.py).
+        loss_listeners: The callbacks to run when another node becomes unreachable.
+        closing: Whether the node is shutting down, and refuses new requests with STOPPED.
+        feature_level: The active feature level.
+        incarnation: The cluster's incarnation, or 0 while a new cluster has none yet (see `formed`).
+        joined_at: The address that this node gave to the others, if it joined a running cluster.
+        stored: The namespace and prefix of each consumer that stores.
+        range_guards: By namespace, a check that raises HoldfastError if a range of a shard must not be
+            deleted.
+        gate: Decides who may do what.
+        is_node_proof: Returns whether a member has sent this hash in its hello (see `Caller`).
+        direct_address: The address at which clients reach the direct path, or '' if it is off.
+        unsent: Accounts for the memory of responses.
+        outboxes: Accounts for the memory of events that wait for watchers.
+        buffers_share: The share of the usual limit on unanswered requests that applies. It is below 1 while
+            memory is short.
+        slow: The latest slow operations.
+        tracer: The tracer, or None while tracing is off.
+        tenants: Shares this node among the namespaces.
     """
 
     cluster_id: str
@@ -101,7 +106,7 @@ class NodeContext:
         self.tenants = Tenants(self.now, lambda name: self.routing.map.at(name, b"") is not None)
 
     def cut_off_refusal(self, entry: MapEntry) -> HoldfastError | None:
-        """The error if this node cannot reach a majority of the group's replicas."""
+        """Returns NO_QUORUM if this node cannot reach a majority of the group's replicas, or else None."""
         if not self.unreachable:
             return None
         missing = sorted(replica.node for replica in entry.replicas if replica.node in self.unreachable)
@@ -125,7 +130,7 @@ class NodeContext:
 
     @contextlib.asynccontextmanager
     async def counted_watch(self, namespace: str, *, resumes: bool) -> AsyncIterator[None]:
-        """Counts a call as one watch of the namespace. Raises BUSY."""
+        """Counts a call as one watch of the namespace. Raises BUSY if the namespace has too many."""
         watches = self.tenants.of(namespace).watches
         await watches.wait_for_count()
         self.check_watch(watches, namespace, resumes=resumes)
@@ -144,11 +149,11 @@ class NodeContext:
         tenant.held_bytes += size_bytes
 
     def call_at(self, when: float, act: Callable[[], None]) -> None:
-        """Sets a timer by the clock `now`."""
+        """Schedules `act` for a time on the clock `now`."""
         asyncio.get_running_loop().call_later(when - self.now(), act)
 
     def caller(self, credentials: Credentials) -> Caller:
-        """The caller that has shown these credentials."""
+        """Returns the caller that has presented these credentials."""
         return Caller(self.gate, credentials, self.is_node_proof)
 
     def denial(self, caller: Caller, namespace: str, op: Op) -> HoldfastError | None:
@@ -161,17 +166,20 @@ class NodeContext:
         return None
 
     def hold_response(self, call: Call, size_bytes: int) -> None:
-        """Counts the memory of a large unary response until it has left."""
+        """Counts the memory of a large unary response until it has been sent."""
         if size_bytes > limits.UNARY_FREE_BYTES:
             self.unsent.hold(call, size_bytes, self.now())
             call.on_end(partial(self.unsent.release, call))
 
     def count_refusal(self, namespace: str, refusal: HoldfastError, operations: int = 1) -> None:
-        """Counts a refusal that a client receives. `Answers` and the gateway count those that pass them."""
+        """Counts a refusal that a client receives.
+
+        `Answers` and the gateway already count the refusals that pass through them.
+        """
         self.traffic.namespaces.of(namespace).refused(refusal.reason, refusal.field, operations)
 
     def key_offset(self, namespace: str) -> int:
-        """How many bytes of a place come before its key."""
+        """Returns the number of bytes in a place that precede its key."""
         return 0 if self.routing.hashed_by(namespace) is None else HASH_BYTES
 
     def set_cluster(self, feature_level: int, incarnation: int) -> None:
@@ -185,7 +193,7 @@ class NodeContext:
         return bool(self.incarnation) and self.gate.is_known.is_set()
 
     async def formed(self) -> None:
-        """Waits until `is_formed`. Raises NO_QUORUM."""
+        """Waits until `is_formed` is true. Raises NO_QUORUM if that takes longer than FORMING_S."""
         if self.is_formed:
             return
         try:
@@ -207,7 +215,7 @@ class NodeContext:
             raise error(Reason.NO_QUORUM, message) from None
 
     def stamp_ms(self, shard: Shard) -> int:
-        """The group's time, on which `not_after` is based.
+        """Returns the group's time, on which `not_after` is based.
 
         A new group has no clock until its first leader has learned the time of a majority. That clock will
         start close to this node's wall clock.

@@ -14,19 +14,24 @@ EVENT_BYTES: Final = 48
 """The memory of an encoded event besides its content."""
 
 Seen = frozenset[TokenEntry | None]
-"""The states of the replicas that have told about some keys. None: one of release 0.4.0 has not named its."""
+"""The states of the replicas that have reported on some keys.
+
+None stands for a replica of release 0.4.0, which does not name its state.
+"""
 NOTHING_SEEN: Final[Seen] = frozenset()
 
 
 class Events:
-    """Encoded events of complete revisions. Each form in which they are sent is made once.
+    """The encoded events of complete revisions. Each form in which they are sent is built only once.
+
+    outbox.py uses `holders` and `counted_bytes` to account for their memory.
 
     Attributes:
-        size_bytes: their memory, without the forms.
-        seen: where they come from; only for watchers that want tokens.
-        json, printer: the items of the JSON array, and what is making them: web/connect.py.
-        rewritten: for each event so far, what devices/fleet_watch.py sends instead.
-        holders, counted_bytes: see outbox.py.
+        size_bytes: The memory of the events, excluding the derived forms.
+        seen: The replica states that the events come from. It is set only for watchers that want tokens.
+        json: The events as the items of a JSON array, built by web/connect.py.
+        printer: The object that is building `json`.
+        rewritten: What devices/fleet_watch.py sends in place of each event that it has converted so far.
     """
 
     __slots__ = (
@@ -51,7 +56,10 @@ class Events:
         self.holders = self.counted_bytes = 0
 
     def as_field(self) -> bytes:
-        """A message with only the field `events`. It has the same number in the responses of both watches."""
+        """Encodes a message with only the field `events`.
+
+        That field has the same number in the responses of both kinds of watch.
+        """
         if not self._field:
             self._field = RawWatchResponse(events=self.encoded).SerializeToString()
         return self._field
@@ -62,22 +70,22 @@ class Events:
 
 
 class Divisible:
-    """A `Stream` to a client, which can send a message in pieces."""
+    """A `Stream` to a client that can send a message in chunks."""
 
     __slots__ = ()
 
     async def framed(self, rest: bytes, events: Sequence[Events]) -> list[bytes]:
-        """The bytes that the client must get for a response. rest: the message without these events."""
+        """Returns the bytes to send for a response. `rest` is the message without these events."""
         raise NotImplementedError
 
     async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:
-        """Sends the next of those bytes. Returns when the connection has taken most of them."""
+        """Sends the next chunk of a framed response, and waits until the connection accepts most of it."""
         raise NotImplementedError
 
     def write_now(self, data: bytes, /) -> bool:  # noqa: ARG002 - an interface
-        """Sends a small response if nothing waits before it. False: use `write`."""
+        """Sends a small response if nothing is queued. Returns False if the caller must use `write`."""
         return False
 
     def break_off(self, status: StatusError) -> None:
-        """Ends the call now, also in the middle of a message, and cancels its handler."""
+        """Ends the call immediately, even in the middle of a message, and cancels its handler."""
         raise NotImplementedError

@@ -40,8 +40,11 @@ _SESSION = int(Level.SESSION)
 _OF_SERVICES = QUEUE_KINDS | {MIRROR_STEP}
 
 ReadGroup = tuple[Shard, int, int, bool, bool]
-"""What reads must share to be served together: shard, level, bound_ms, or_linearizable, and whether they
-follow a write of their batch."""
+"""What reads must have in common to be served together.
+
+The fields are the shard, level, bound_ms and or_linearizable, and whether the reads follow a write of their
+batch.
+"""
 
 
 class _ShardWrites(Struct):
@@ -54,7 +57,7 @@ class _ShardWrites(Struct):
     _spans: list[KeyRange] = field(default_factory=list)
 
     def affect(self, read: Op) -> bool:
-        """Whether the writes so far may change the result of this read."""
+        """Returns whether the writes so far may change the result of this read."""
         for write in self.ops[self._seen :]:
             if write.range is not None:
                 self._spans.append(write.range)
@@ -77,7 +80,10 @@ class Executor:
         self._context = context
 
     def run(self, batch: Batch, data: Sequence[bytes], decoded: Sequence[Op | DecodeError]) -> None:
-        """Starts the operations. data: their bytes. Those of writes go into the log as they are."""
+        """Starts the operations of a batch.
+
+        `data` holds their bytes, which for writes go into the log unchanged.
+        """
         try:
             data, ops = self._accepted(batch, data, decoded)
         except HoldfastError as refusal:
@@ -91,7 +97,7 @@ class Executor:
                 batch.refuse((op,), problem)
             elif not isinstance(shard, Shard):
                 batch.refuse((op,), shard)
-            elif op.level:  # only reads have one
+            elif op.level:  # Only reads have a level.
                 follows_write = shard in writes and writes[shard].affect(op)
                 reads[shard, op.level, op.bound_ms, op.or_linearizable, follows_write].append(op)
             elif shard in writes:
@@ -104,7 +110,10 @@ class Executor:
     def _accepted(
         self, batch: Batch, data: Sequence[bytes], ops: Sequence[Op | DecodeError]
     ) -> tuple[Sequence[bytes], Sequence[Op]]:
-        """Refuses invalid and forbidden operations, and returns the others. Raises the refusal of all."""
+        """Refuses invalid and forbidden operations, and returns the others.
+
+        Raises HoldfastError if the whole batch is refused.
+        """
         context, namespace = self._context, batch.namespace
         if stopped := admission.stopped(context):
             raise stopped
@@ -148,7 +157,11 @@ class Executor:
         writes: dict[Shard, _ShardWrites],
         reads: dict[ReadGroup, list[Op]],
     ) -> None:
-        """The keys of earlier pieces are not kept, so a read waits for all their writes in its shard."""
+        """Starts the writes and then the reads of each shard.
+
+        The keys of the batch's earlier chunks are not kept, so a read waits for all their writes in its
+        shard.
+        """
         earlier = batch.earlier or {}
         latest = earlier.copy()
         for shard, of_shard in writes.items():
@@ -198,7 +211,7 @@ class Executor:
         return owed
 
     def _write(self, batch: Batch, shard: Shard, part: _ShardWrites) -> Write | None:
-        """Passes the writes to their shard. None: they were refused."""
+        """Passes the writes to their shard. Returns None if they were refused."""
         owed = self._set_aside(batch, shard, part) if any(map(answers_values, part.ops)) else 0
         ops, author = part.ops, ""
         if not ops:

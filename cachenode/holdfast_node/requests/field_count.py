@@ -1,8 +1,8 @@
-"""Parses the bytes of a client, unless they have too many fields. It counts those without parsing them.
+"""Parses a client's bytes, after checking without parsing them that they do not have too many fields.
 
-An empty message takes 2 bytes on the wire and about 70 in memory. So parsing 16 MiB of them would take
-600 MB, before any limit on rows could refuse them. Whatever parses more than UNCOUNTED_FIELDS_BYTES of a
-client uses `parse`, also for a message that travels in a field of bytes.
+An empty message takes 2 bytes on the wire and about 70 in memory. Parsing 16 MiB of them would therefore take
+600 MB, before any limit on items could refuse them. All code that parses more than UNCOUNTED_FIELDS_BYTES
+from a client uses `parse`, even for a message that travels in a bytes field.
 """
 
 from __future__ import annotations
@@ -24,20 +24,21 @@ _CONTINUED: Final = bytes(range(128, 256))
 
 
 class TooManyFieldsError(WireError):
-    """The text names the limit."""
+    """Raised for a message with too many fields. Its text names the limit."""
 
 
 def parse(kind: type[M], data: bytes, fields_max: int = REQUEST_FIELDS_MAX) -> M:
-    """A message of this class. Raises protobuf's DecodeError, which may be a TooManyFieldsError."""
+    """Parses a message of this class. Raises protobuf's DecodeError, which may be a TooManyFieldsError."""
     if len(data) > UNCOUNTED_FIELDS_BYTES and has_more_fields(kind.DESCRIPTOR, data, fields_max):
         raise TooManyFieldsError(f"may have {fields_max} fields")
     return kind.FromString(data)
 
 
 def has_more_fields(descriptor: Any, data: bytes, count: int) -> bool:
-    """Includes the fields of inner messages, and each number of a packed field.
+    """Returns whether the encoded message has more than `count` fields.
 
-    Of malformed bytes, it counts at least what a parser reads.
+    The fields of nested messages count, and so does each number of a packed field. In malformed bytes, it
+    counts at least as many fields as a parser would read.
     """
     messages = [(descriptor, 0, len(data))]
     while messages:
@@ -65,7 +66,7 @@ def has_more_fields(descriptor: Any, data: bytes, count: int) -> bool:
 
 
 def varint_at(data: bytes, at: int) -> tuple[int, int]:
-    """The number, and where it ends. Raises IndexError."""
+    """Decodes the varint at an offset, and returns it with its end. Raises IndexError if it is malformed."""
     if (number := data[at]) < 128:
         return number, at + 1
     number &= 127

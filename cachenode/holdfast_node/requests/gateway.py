@@ -1,18 +1,18 @@
-"""Takes the operations of unary calls and forwarded frames through their attempts, here or on other nodes.
+"""Routes and retries the operations of unary calls and forwarded frames, on this node or on others.
 
-Any node accepts any call. arrivals.py admits it. For each attempt, replica_choice.py chooses a node, and the
-request joins the batch for that node. A batch goes to the executor, or over a link to the executor of another
-node. What follows a failed attempt is decided by the retry table that the SDK uses too. A write can be
+Any node accepts any call, and arrivals.py admits it. For each attempt, replica_choice.py chooses a node, and
+the request joins the batch for that node. A batch goes to the executor, or over a link to the executor of
+another node. The retry table, which the SDK uses too, decides what follows a failed attempt. A write can be
 retried because it has an identity (identities.py).
 
 Invariants:
-- A request ends once, by its own deadline. A shorter one in its batch does not affect it.
+- A request ends once, by its own deadline. A shorter deadline in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome, unless it has an idempotency key.
-- The writes of a run take effect in their order (write_run.py). Other requests have none.
-- No request waits for a node that is unreachable (reachability.py), even if that node leads. Without a
-  majority of its shard, it asks each of the other replicas once, and waits for no election.
-- No attempt starts after the caller has gone, and none of a write after its deadline.
+- The writes of a run take effect in order (write_run.py). Other requests are unordered.
+- No request waits for an unreachable node (reachability.py), even if that node is the leader. If no majority
+  of its shard is reachable, a request tries each of the other replicas once, and waits for no election.
+- No attempt starts after the caller has gone, and no attempt of a write starts after its deadline.
 """
 
 from __future__ import annotations
@@ -61,17 +61,23 @@ log = logging.getLogger(__name__)
 
 POLICY: Final = retry.Policy(waits_out_busy=False, lagging_patience_ms=0, silence_patience_ms=2000)
 _SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_patience_ms=2000)
-"""Every replica catches up with a token. A bound may stay out of reach."""
+"""The retry policy for SESSION reads, which waits for lagging replicas.
+
+Every replica eventually catches up with a token, whereas a staleness bound may stay out of reach.
+"""
 RESTAMPS_MAX: Final = 2
 TURN_RESPONSES: Final = 8
-"""Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
+"""The most responses, of up to 1 MiB each, that one turn handles.
+
+A turn must answer more calls than it reads, or everybody waits behind a flood.
+"""
 BEHIND_S: Final = 0.01
-"""After a pause of the node, writes wait in such steps until their connections have been read."""
+"""The interval at which writes check, after a pause of the node, whether their connections have been read."""
 _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
 class Gateway:
-    """Takes requests through their attempts. Create it in the node's event loop."""
+    """Routes and retries requests. It must be created in the node's event loop."""
 
     def __init__(self, context: NodeContext, channels: Channels) -> None:
         self.session = identities.OwnSession()
@@ -92,7 +98,10 @@ class Gateway:
         await self.links.close()
 
     async def ask(self, asked: Asked, call: Call, key: bytes = b"") -> Answered:
-        """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
+        """Runs an operation, with retries, and returns its result.
+
+        Raises a HoldfastError whose outcome covers all attempts.
+        """
         future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
         request = self.submit(
             asked, call, lambda found: None if future.done() else future.set_result(found), key
@@ -107,9 +116,10 @@ class Gateway:
             future = outcome = request = None  # type: ignore[assignment]  # the error refers to this frame
 
     def submit(self, asked: Asked, call: Call, done: Done, key: bytes = b"") -> Request:
-        """Starts an operation. Raises HoldfastError if it is invalid. key: for an `asked` of `for_gets`.
+        """Starts an operation, or raises HoldfastError if it is invalid.
 
-        `done` is called once, after this has returned, unless the call ends first.
+        `key` is needed if `asked` comes from `for_gets`. `done` is called once, after this method has
+        returned, unless the call ends first.
         """
         request = self._decoded(Request(asked, call, done, key))
         self._arrivals.add(request)
@@ -120,7 +130,10 @@ class Gateway:
         return request
 
     def checked(self, asked: Asked, call: Call) -> Op:
-        """Decodes a write that will be submitted in parts, and authorizes it. Raises HoldfastError."""
+        """Decodes and authorizes a write that will be submitted in parts.
+
+        Raises HoldfastError if either fails.
+        """
         whole = replace(asked, operation=copy.copy(asked.operation))
         op = self._decoded(Request(whole, call, lambda _: None)).op
         if denial := self._context.denial(call.caller, asked.namespace, op):
@@ -129,11 +142,12 @@ class Gateway:
         return op
 
     def _decoded(self, request: Request) -> Request:
-        """Gives a new request its identity, and decodes it. Raises HoldfastError."""
+        """Gives a new request its identity, and decodes it. Raises HoldfastError if it is invalid."""
         context, asked = self._context, request.asked
         is_stamped_here = not asked.session or asked.session.startswith(IDEMPOTENT)
         if is_stamped_here and not asked.template and asked.operation.WhichOneof("kind") not in _READS:
-            asked.operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
+            # This is a placeholder until the shard is known. No later value has a longer encoding.
+            asked.operation.not_after_ms = INT64_MAX
         sequence = asked.operation.sequence if asked.session else next(self.session.sequences)
         try:
             request.decode(sequence, context.routing.map.hashed_by(asked.namespace))
@@ -148,7 +162,7 @@ class Gateway:
         return request
 
     def cancel(self, request: Request) -> None:
-        """Ends a request without an answer. A write may still be applied. Idempotent."""
+        """Ends a request without a response, unless it has already ended. A write may still be applied."""
         if request.is_over:
             return
         request.is_over = True
@@ -162,7 +176,7 @@ class Gateway:
                 self._advance_soon(run)
 
     def stamp_ms(self, group: int) -> int:
-        """The time of a group, by its local replica or by the answers of other nodes."""
+        """Returns a group's time, from its local replica or from the responses of other nodes."""
         shard = self._context.routing.group(group)
         return self._remote_stamp_ms(group) if shard is None else self._context.stamp_ms(shard)
 
@@ -172,7 +186,7 @@ class Gateway:
     # ---- attempts ----
 
     def _attempt_in_order(self, requests: list[Request]) -> None:
-        """As `_attempt`, but a write of a run waits for its place."""
+        """Starts an attempt of each request, except that a write in a run waits for its turn."""
         due = []
         runs: dict[WriteRun[Request, RequestBatch], None] = {}
         for request in requests:
@@ -187,7 +201,10 @@ class Gateway:
             self._advance(run)
 
     def _advance_soon(self, run: WriteRun[Request, RequestBatch]) -> None:
-        """Deferred, so that all results of the present response count."""
+        """Schedules the run's next writes.
+
+        This is deferred so that all results of the current response count.
+        """
         if run.has_next:
             self._context.stages.soon(COLLECT, partial(self._advance, run))
 
@@ -231,7 +248,10 @@ class Gateway:
     def _route(
         self, request: Request, location: Shard | HoldfastError, leaders: dict[int | None, str]
     ) -> str:
-        """Returns the address for the request's attempt, and stamps a write. Raises the final error."""
+        """Returns the address for the request's next attempt, and stamps it if it is a write.
+
+        An error that this raises ends the request.
+        """
         context = self._context
         if isinstance(location, Shard):
             shard, request.entry = location, location.entry
@@ -248,7 +268,8 @@ class Gateway:
             left_ms = request.left_ms(context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
             request.data, request.op = restamped(request.asked.operation, request.op, not_after_ms)
-            if request.asked.session:  # after the clock was read: a pause can begin at any moment
+            # Check after reading the clock, because a pause can begin at any moment.
+            if request.asked.session:
                 identities.check_recent(request.call, context.now())
         return address
 
@@ -263,13 +284,20 @@ class Gateway:
             raise refusal or error(Reason.NO_QUORUM, message)
 
     def _may_stamp(self, request: Request) -> bool:
-        """Whether not_after may change: with an idempotency key, or in this node's session without doubt."""
+        """Returns whether the gateway may change the write's not_after.
+
+        It may if the write has an idempotency key, or if it is in this node's session and no attempt has had
+        an unknown outcome.
+        """
         if request.asked.session:
             return request.asked.session.startswith(IDEMPOTENT)
         return request.is_write and not (request.attempts and request.attempts.in_doubt)
 
     def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
-        """The time of the request's group. After a wrong one, it is that of the node which is asked."""
+        """Returns the time of the request's group.
+
+        After a wrong stamp, it uses the clock of the node that receives the attempt.
+        """
         if shard is not None and (address == LOCAL or not request.restamps):
             return self._context.stamp_ms(shard)
         return self._remote_stamp_ms(request.entry.group)
@@ -334,7 +362,7 @@ class Gateway:
     # ---- answers ----
 
     def _take_answers_soon(self) -> None:
-        """Deferred: the shard is in the middle of its turn."""
+        """Schedules `_take_answers`, which cannot run now because the shard is in the middle of its turn."""
         if not self._has_answers:
             self._has_answers = True
             self._context.stages.soon(ANSWER, self._take_answers)
@@ -364,7 +392,10 @@ class Gateway:
         self._take_answers_soon()
 
     def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
-        """Ends or retries the requests that another node has answered. is_large: its response."""
+        """Ends or retries the requests that another node has answered.
+
+        `is_large` says whether that node's response was large.
+        """
         origin, now = responses.origin_of(answers), self._context.now()
         for result in answers.results[:]:  # protobuf's lists are slow to iterate
             self._on_answer(batch, result.sequence, Answered(origin, result), is_large, None, now)
@@ -378,7 +409,10 @@ class Gateway:
         reply: Reply | None,
         now: float,
     ) -> None:
-        """reply: of this node's executor; None: the batch was forwarded."""
+        """Ends or retries a request, given the result of its attempt.
+
+        `reply` comes from this node's executor, or is None if the batch was forwarded.
+        """
         if (request := batch.requests.pop(sequence, None)) is None:
             return
         result, failure = answer.raw, None
@@ -422,7 +456,10 @@ class Gateway:
     def _hold(
         self, request: Request, batch: RequestBatch, result: pb.Result | OpResult
     ) -> HoldfastError | None:
-        """Counts a large result until its call ends. One from another node has not waited for memory here."""
+        """Counts the memory of a large result until its call ends, or returns BUSY if there is none.
+
+        Only a read from another node can be refused, because it has not waited for memory here.
+        """
         unsent = self._context.unsent
         size_bytes = len(result.value or b"") if isinstance(result, OpResult) else result.ByteSize()
         if size_bytes <= limits.UNARY_FREE_BYTES:
@@ -465,7 +502,7 @@ class Gateway:
             return
         shard = self._context.routing.group(request.entry.group)
         has_hint = self._choice.learn_from_failure(request, batch.address, failure)
-        # A new shard takes the cluster's level with its first entries, and so does each after an upgrade.
+        # A shard adopts the cluster's level with its first entries, when it is new and after an upgrade.
         is_early = failure.field == retry.EARLY and self._context.feature_level >= QUEUES_LEVEL
         decision = attempts.failed(
             failure,
@@ -489,13 +526,13 @@ class Gateway:
             self._attempt_in_order([request])
 
     def _refuse(self, request: Request, refusal: HoldfastError) -> None:
-        """Ends a request outside an attempt, unless it has ended."""
+        """Fails a request outside an attempt, unless it has already ended."""
         if not request.is_over:
             self._attempts_of(request).note(refusal.with_traceback(None))
             self._give_up(request)
 
     def expire(self, request: Request) -> None:
-        """Ends a request whose time is over."""
+        """Ends a request whose deadline has passed."""
         batch, call = request.batch, request.call
         is_started = batch is not None and batch.is_started
         if batch is not None and batch.address != LOCAL:

@@ -28,7 +28,7 @@ class OwnSession:
 
     @property
     def answered_below(self) -> int:
-        """Shards may forget the writes with lower sequences."""
+        """The sequence number below which shards may forget this session's writes."""
         return next(iter(self._under_way), 0)
 
     def keep(self, sequence: int) -> None:
@@ -36,7 +36,7 @@ class OwnSession:
         self._under_way[sequence] = None
 
     def release(self, sequence: int) -> None:
-        """The operation will not be sent again."""
+        """Lets shards forget a write that will not be sent again."""
         self._under_way.pop(sequence, None)
 
 
@@ -49,14 +49,17 @@ def check_recent(call: Call, now: float) -> None:
 
 
 def explained(failure: HoldfastError, session: bytes) -> HoldfastError:
-    """The failure in the terms of the caller's identity. session: empty if it has brought none."""
+    """Rewords a failure in terms of the caller's request ID or idempotency key.
+
+    `session` is empty if the caller sent neither.
+    """
     if session.startswith(IDEMPOTENT):
         return _under_idempotency_key(failure)
     return _under_request_id(failure) if session else failure
 
 
 def _under_idempotency_key(failure: HoldfastError) -> HoldfastError:
-    """The caller knows nothing of sequences and not_after."""
+    """Rewords a failure for a caller with an idempotency key, which knows no sequence or not_after."""
     if failure.reason is Reason.SEQUENCE_REUSED:
         message = f"{IDEMPOTENCY_KEY} was used for another write of this key: make a new one for each write"
         return error(failure.reason, message, outcome=failure.outcome, field=IDEMPOTENCY_KEY)
@@ -68,7 +71,7 @@ def _under_idempotency_key(failure: HoldfastError) -> HoldfastError:
 
 
 def _under_request_id(failure: HoldfastError) -> HoldfastError:
-    """The failure of a write whose identity the caller has chosen. It names the rule that was missed."""
+    """Rewords the failure of a write with a request ID, naming the rule that the caller broke."""
     doubt = "an earlier attempt under this request id may have taken effect"
     outcome: Outcome | None = Outcome.UNKNOWN
     field = failure.field

@@ -37,12 +37,12 @@ _REASON_TEXT = {
 
 
 def invalid(field: str, message: str) -> HoldfastError:
-    """Refuses a field. `message` follows the field's name in the sentence."""
+    """Returns an INVALID error for a field. `message` continues the sentence after the field's name."""
     return error(Reason.INVALID, f"{field} {message}".lstrip(), field=field)
 
 
 def refusal_of(problem: DecodeError) -> HoldfastError:
-    """The error for an operation that the decoder has refused."""
+    """Returns the error for an operation that the decoder has refused."""
     return error(problem.reason, f"{problem.field} {problem.message}".lstrip(), field=problem.field)
 
 
@@ -50,7 +50,7 @@ def refusal_of(problem: DecodeError) -> HoldfastError:
 
 
 def error_message(problem: HoldfastError) -> types.Error:
-    """The wire form of an error."""
+    """Converts an error to its protobuf message."""
     return types.Error(
         reason=types.Reason.ValueType(problem.reason),
         outcome=types.Outcome.ValueType(problem.outcome or 0),
@@ -67,7 +67,7 @@ def error_message(problem: HoldfastError) -> types.Error:
 
 
 def error_of(result: OpResult) -> HoldfastError:
-    """The error in a result of the state machine."""
+    """Converts a failed result of the state machine to an error."""
     reason = Reason(result.error)
     outcome = None if reason is Reason.PREVIOUS_NOT_KEPT else Outcome.REFUSED
     message = result.message or _REASON_TEXT.get(reason, reason.name)
@@ -95,7 +95,7 @@ def _with_state_of_key(message: str, revision: int) -> str:
 
 
 def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
-    """The token a client sent. Raises BAD_TOKEN."""
+    """Decodes and validates a client's session token. Raises BAD_TOKEN if it cannot be used."""
     try:
         found = parse(types.Token, data)
     except TooManyFieldsError:
@@ -113,7 +113,7 @@ def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
 
 
 def check_token_size(data: bytes) -> None:
-    """Raises BAD_TOKEN if a frame to another node would have no room for the token of a unary read."""
+    """Raises BAD_TOKEN if the token of a unary read would not fit into a frame to another node."""
     if len(data) > limits.TOKEN_BYTES_MAX:
         raise _bad_token(f"it has {len(data)} bytes, at most {limits.TOKEN_BYTES_MAX}")
 
@@ -133,7 +133,10 @@ def _bad_token(message: str) -> HoldfastError:
 
 
 def too_large(operation: pb.Operation) -> HoldfastError:
-    """Names the field that makes an operation too large; the decoder only reports the total size."""
+    """Returns an error that names the field which makes an operation too large.
+
+    The decoder reports only the total size.
+    """
     kind: str = operation.WhichOneof("kind") or ""
     part: Any = getattr(operation, kind)
     field, size, most = kind, part.ByteSize(), limits.OPERATION_BYTES_MAX
@@ -155,7 +158,7 @@ def say_places(operation: pb.Operation, units: Units | None) -> None:
 
 
 def sequences_of(operations: Iterable[bytes]) -> list[int]:
-    """The sequences of operations that are refused without decoding them; 0 where none can be read."""
+    """Returns the sequence numbers of operations that are refused undecoded, with 0 if one is unreadable."""
     found = []
     for data in operations:
         try:
@@ -226,5 +229,5 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
                 bounded=premise == SAME_NUMBER,
                 changed_at=changed_at,
             )
-        else:  # each field takes its time
+        else:  # Each field costs time, so the usual change sets only these.
             add(kind=kind, key=key, value=value, revision=revision)

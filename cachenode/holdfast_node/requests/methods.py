@@ -11,21 +11,27 @@ from holdfast.errors import HoldfastError
 from holdfast_node.requests.call import Call, Code, StatusError
 
 Handler = Callable[[Any, Call], Awaitable[Any]]
-"""Takes the request and returns the response. A stream of either is in `Call.stream`, and None here."""
+"""A function that takes a request and returns the response.
+
+If either is a stream, it is None here, and `Call.stream` carries the messages.
+"""
 Done = Callable[[bytes | Exception], None]
 QuickHandler = Callable[[Any, Call, Done], None]
-"""Of a unary method that needs no task. It passes the encoded response or the error to `Done`, or raises."""
+"""The handler of a unary method that needs no task.
+
+It passes the encoded response or the error to `Done`, or raises.
+"""
 
 
 class Method(NamedTuple):
-    """One method.
+    """A gRPC method with its handler.
 
     Attributes:
-        path: /package.Service/Method.
-        serve: a Handler, or with `is_quick` a QuickHandler. None: the port has no such method.
-        request: its message class; None: it takes a stream.
-        takes_bytes: its QuickHandler decodes the request itself.
-        refusal: of a write that gRPC clients may retry. It makes the status for an error.
+        path: The path, in the form /package.Service/Method.
+        serve: A Handler, a QuickHandler if `is_quick` is set, or None if the port has no such method.
+        request: The request's message class, or None if the method takes a stream.
+        takes_bytes: Whether the QuickHandler decodes the request itself.
+        refusal: For a write that gRPC clients may retry, the function that converts an error to a status.
     """
 
     path: str
@@ -39,7 +45,7 @@ class Method(NamedTuple):
 
 
 class Methods(Protocol):
-    """What a port serves: rpc/handlers.py."""
+    """The set of methods that a port serves. rpc/handlers.py implements it."""
 
     def find(self, path: bytes) -> Method: ...
     def start(self, method: Method, data: bytes, call: Call) -> None: ...
@@ -52,7 +58,7 @@ def methods_of(
     handlers: Mapping[str, Handler],
     quick: Mapping[str, QuickHandler] | None = None,
 ) -> list[Method]:
-    """The methods of a service in a generated module, given their handlers by name."""
+    """Returns the methods of a service in a generated module, given their handlers by name."""
     described = module.DESCRIPTOR.services_by_name[service]
     every = {**handlers, **(quick or {})}
     return [

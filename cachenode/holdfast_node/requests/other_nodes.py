@@ -1,4 +1,4 @@
-"""Asks several nodes the same question at once, for answers that cover the whole cluster.
+"""Sends one request to several nodes at once, for responses that cover the whole cluster.
 
 Invariant: every node gets one entry in the result, so a node that has not answered cannot be overlooked.
 """
@@ -17,12 +17,12 @@ from holdfast_node.requests.context import NodeContext
 
 
 class NodeReply(NamedTuple):
-    """What came of asking one node.
+    """The outcome of a request to one node.
 
     Attributes:
-        answer: None if it has given none.
-        problem: why not; None if it is down.
-        at: when the answer arrived, in monotonic seconds.
+        answer: The node's response, or None if it gave none.
+        problem: The error that explains a missing response, or None if the node is down.
+        at: When the response arrived, in monotonic seconds.
     """
 
     node: int
@@ -31,7 +31,7 @@ class NodeReply(NamedTuple):
     at: float = 0.0
 
     def why_missing(self, what: str) -> str:
-        """A sentence about a node without an answer. what: was asked for, such as "this list"."""
+        """Returns why the node gave no response. `what` names what was requested, such as "this list"."""
         if isinstance(self.problem, MethodNotSupportedError):
             return f"it runs a release without {what}"
         return "it is down" if self.problem is None else self.problem.message
@@ -47,10 +47,11 @@ def ask_nodes(
     caller: Caller | None,
     tries_unconnected: bool = False,
 ) -> Awaitable[list[NodeReply]]:
-    """Starts the calls. Their replies are in the order of `nodes`.
+    """Sends the request to the nodes, and returns an awaitable of their replies in the same order.
 
-    caller: in whose name, and so with whose permissions, the nodes are asked; None: in this node's own.
-    tries_unconnected: also asks nodes without a connection to this one. Their main port may still answer.
+    The calls are made in the name and with the permissions of `caller`, or of this node if that is None. With
+    `tries_unconnected`, nodes without a connection to this one are called too, because their main port may
+    still respond.
     """
 
     async def ask(node: int) -> NodeReply:

@@ -1,11 +1,11 @@
-"""Bounds the memory of events that wait for watchers, over all calls of a node.
+"""Bounds the memory of events that wait for watchers, across all calls of a node.
 
 A call keeps its own queue, and tells its outbox which events are in it. Events count once, however many calls
-hold them. A message leaves in pieces, so what the connections hold is bounded too. Large answers to reads
+hold them. A message is sent in chunks, so what the connections hold is bounded too. Large responses to reads
 have a limit of their own (unsent.py), and never wait behind watchers.
 
 Invariant: the node exceeds `bytes_max` only by the events of one pass of the event loop, and by one message
-for each feed of its own. To keep it so, slow calls first lose their queues, and then their streams.
+for each of its own feeds. To maintain this, slow calls first lose their queues, and then their streams.
 
 See docs/design/prefix-watch.md#memory-and-slow-clients.
 """
@@ -26,21 +26,28 @@ from holdfast_node.requests.turns import Turns
 from holdfast_node.requests.unsent import STALLED_S
 
 SMALL_BYTES: Final = 2 * limits.KIB
-"""A message up to this size needs no turn. The limit on calls bounds their sum."""
+"""The size up to which a message is sent without waiting for a turn.
+
+The limit on calls bounds their total size.
+"""
 PIECE_BYTES_MIN: Final = 16 * limits.KIB
 REFERENCE_BYTES: Final = 64
-"""What each holder of events counts for."""
+"""The memory that is charged for each reference to shared events."""
 CHECK_S: Final = 0.5
 RETRY_AFTER_MS: Final = 1000
 
 
 class Outboxes:
-    """Those of a node. share: of the usual limits; below 1 while memory is short."""
+    """The outboxes of a node, and their total memory.
+
+    Attributes:
+        share: The share of the usual limits that applies. It is below 1 while memory is short.
+    """
 
     def __init__(self) -> None:
         self.bytes = 0
         self.share = 1.0
-        self.busy: dict[Outbox, None] = {}  # those that hold something
+        self.busy: dict[Outbox, None] = {}  # The outboxes that are not empty.
         self.turns = Turns(lambda: self._pieces_bytes // PIECE_BYTES_MIN, STALLED_S)
         self._is_checking = False
 
@@ -62,7 +69,7 @@ class Outboxes:
         return max(PIECE_BYTES_MIN, min(limits.WATCH_BATCH_BYTES, self._pieces_bytes // (len(self.busy) + 1)))
 
     def enter(self, outbox: Outbox) -> None:
-        """It has begun to hold something."""
+        """Starts to track an outbox that is no longer empty."""
         self.busy[outbox] = None
         self._check_soon()
 
@@ -83,7 +90,10 @@ class Outboxes:
             asyncio.get_running_loop().call_later(CHECK_S, self._check)
 
     def _check(self) -> None:
-        """It counts checks, not seconds, so a pause of this process blames no client."""
+        """Ends stalled calls that hold too much memory.
+
+        It counts checks rather than seconds, so that no client is blamed for a pause of this process.
+        """
         self._is_checking = False
         for outbox in list(self.busy):
             outbox.waited_checks += outbox.is_writing
@@ -96,7 +106,7 @@ class Outboxes:
 
 
 class Outbox:
-    """What one call has yet to send. held_bytes: as if it shared nothing."""
+    """What one call has yet to send. `held_bytes` counts shared events at their full size."""
 
     __slots__ = (
         "_all", "_drop", "_private_bytes", "_sending", "_stream", "held_bytes", "is_writing",
@@ -110,9 +120,11 @@ class Outbox:
         drop: Callable[[HoldfastError], None] | None = None,
         stalled_bytes_max: float = math.inf,
     ) -> None:
-        """drop: must release the call's queue, and tell the client why after the message under way.
+        """Creates an empty outbox for a stream.
 
-        stalled_bytes_max: what it may hold while its client takes nothing, even if the node has room.
+        `drop` must release the call's queue, and tell the client why after the message in flight.
+        `stalled_bytes_max` is the most that the outbox may hold while its client reads nothing, even if the
+        node has capacity.
         """
         self._all = outboxes
         self._stream = stream
@@ -134,7 +146,7 @@ class Outbox:
         self._count(events.size_bytes, REFERENCE_BYTES)
 
     def release(self, events: Events) -> None:
-        """Reverses `hold`."""
+        """Stops counting events that have left the queue."""
         events.holders -= 1
         if not events.holders:
             self._all.bytes -= events.counted_bytes
@@ -156,12 +168,15 @@ class Outbox:
     # ---- sending ----
 
     def send_now(self, data: bytes) -> bool:
-        """Sends a response without events if that needs no waiting. Not during a `send`."""
+        """Sends a response without events if that needs no waiting, and returns whether it did.
+
+        It must not be called during a `send`.
+        """
         stream = self._stream
         return len(data) <= SMALL_BYTES and isinstance(stream, Divisible) and stream.write_now(data)
 
     async def send(self, rest: bytes, events: Sequence[Events] = ()) -> None:
-        """Sends one response, and releases its events. rest: the message without them."""
+        """Sends one response, and releases its events. `rest` is the message without the events."""
         stream = self._stream
         self._sending, self._private_bytes = events, len(rest)
         self._count(0, len(rest))
@@ -226,7 +241,7 @@ class Outbox:
             self._drop(self._too_slow())
 
     def break_off(self) -> None:
-        """Drops the message under way too."""
+        """Ends the stream of a slow client, dropping even the message in flight."""
         if isinstance(self._stream, Divisible) and self.held_bytes:
             why = self._too_slow()
             self._release_message()
@@ -240,5 +255,5 @@ class Outbox:
         return error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
 
     def close(self) -> None:
-        """Drops the reference to the call, which would need the garbage collector."""
+        """Drops the reference to the call, which only the garbage collector could otherwise free."""
         self._drop = None

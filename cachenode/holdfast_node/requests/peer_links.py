@@ -28,7 +28,7 @@ from holdfast_node.requests.request import RequestBatch
 from holdfast_node.v1 import frame_pb2 as private
 
 BACKLOG_S: Final = 0.3
-"""After this time without a welcome, waiting frames go to another node."""
+"""How long frames wait for a node's welcome before they go to another node."""
 UNRESPONSIVE_S: Final = 1.0
 """How long a node counts as unresponsive after it did not answer."""
 
@@ -47,7 +47,11 @@ class PeerLinks:
     """The links to the other nodes."""
 
     def __init__(self, channels: Channels, session: bytes, now: Callable[[], float], wall_ms: int) -> None:
-        """session: this node's own. wall_ms: used as the clocks of groups until one has answered."""
+        """Starts without any links.
+
+        `session` is this node's own session, and `wall_ms` stands in for the groups' clocks until one has
+        responded.
+        """
         self.channels = channels
         self.session = session
         self.now = now
@@ -63,7 +67,7 @@ class PeerLinks:
         self.on_welcome: Callable[[int], None] = lambda _node: None
 
     def send(self, batch: RequestBatch, session: bytes = b"") -> None:
-        """Sends a batch to its address. session: of the link; by default the node's own."""
+        """Sends a batch to its address, over the link for `session` or else for the node's own session."""
         key = batch.address, session or self.session
         link = self._links.get(key)
         if link is None and self._is_closed:
@@ -81,22 +85,22 @@ class PeerLinks:
         return link
 
     def probe(self, address: str) -> None:
-        """Asks a node for a sign of life, for `take_contact`."""
+        """Asks a node for a sign of life, which `take_contact` then reports."""
         if not self._is_closed:
             (self._links.get((address, self.session)) or self._open(address, self.session)).probe()
 
     def take_contact(self, address: str) -> bool:
-        """Whether the node at this address has sent something since the last call."""
+        """Returns whether the node at this address has sent something since the last call."""
         has_contact = address in self.contacted
         self.contacted.discard(address)
         return has_contact
 
     def has_failed(self, address: str) -> bool:
-        """Whether the node at this address has not answered since it last failed to."""
+        """Returns whether the node at this address has failed to respond, and has been silent since."""
         return address in self._failed_at
 
     def is_unresponsive(self, address: str) -> bool:
-        """Whether the node at this address has failed to answer a moment ago."""
+        """Returns whether the node at this address failed to respond within the last UNRESPONSIVE_S."""
         return address in self._failed_at and self.now() < self._failed_at[address] + UNRESPONSIVE_S
 
     def note_answer(self, address: str, *, has_answered: bool) -> None:
@@ -107,7 +111,7 @@ class PeerLinks:
             self._failed_at[address] = self.now()
 
     def remove(self, link: PeerLink) -> None:
-        """The link takes no more frames. The next frame opens a new one."""
+        """Stops using a link. The next frame for its node opens a new one."""
         if link.is_unreachable and link.was_welcomed:
             self._given_up[link.address] = link.liveness
         if self._links.get((link.address, link.session)) is link:
@@ -122,7 +126,7 @@ class PeerLinks:
 
 
 class PeerLink(Link):
-    """The link to one node. Frames leave as soon as the node's window has room."""
+    """The link to one node. Frames are sent as soon as the node's window has capacity."""
 
     def __init__(self, owner: PeerLinks, address: str, session: bytes) -> None:
         hello = wire.hello(session, "a node")
@@ -131,7 +135,8 @@ class PeerLink(Link):
         self._owner = owner
         self._takes_tags = True  # until the welcome says otherwise
         self._takes_traces = False
-        self._clock_ahead_ms: float | None = None  # of that node; None: it has an earlier release
+        # How far the other node's clock is ahead, or None if it runs an earlier release.
+        self._clock_ahead_ms: float | None = None
         self._waiting: deque[RequestBatch] = deque()
         self._sent: dict[int, RequestBatch] = {}  # by tag
         self._tags = itertools.count(1)
@@ -145,7 +150,7 @@ class PeerLink(Link):
             self._wake_up()
 
     def _has_frame(self) -> bool:
-        # Without tags, two calls with one request id cannot be separated. One place stays free for a ping.
+        # Without tags, two calls with one request ID cannot be told apart. One slot stays free for a ping.
         frames_max = max(1, self._window - 1) if self.session == self._owner.session else 1
         return self.ready and bool(self._waiting) and self._in_flight < frames_max
 
@@ -176,13 +181,20 @@ class PeerLink(Link):
         ).SerializeToString()
 
     def _sent_at_ms(self, batch: RequestBatch) -> int:
-        """Dates the writes whose not_after_ms a caller has chosen, because that may be after its timeout."""
+        """Returns the send time on the other node's clock, or 0 if the frame needs none.
+
+        Writes whose not_after_ms the caller chose need it, because that time may be after the caller's
+        timeout.
+        """
         if self._clock_ahead_ms is None or not batch.has_writes or batch.session == self._owner.session:
             return 0
         return int(1000 * self._owner.now() + self._clock_ahead_ms)
 
     def _learn_clock(self, clock_ms: int) -> None:
-        """A delayed response makes frames look older than they are, until the next response corrects it."""
+        """Updates the estimate of the other node's clock.
+
+        A delayed response makes frames look older than they are, until the next response corrects it.
+        """
         if clock_ms:
             self._clock_ahead_ms = clock_ms - 1000 * self._owner.now()
 
@@ -221,7 +233,7 @@ class PeerLink(Link):
         self._close_if_unused()
 
     def _untagged(self, answers: pb.Answers) -> RequestBatch | None:
-        """The frame that a node of an earlier release has answered."""
+        """Returns the batch for a response without a tag, which a node of an earlier release sends."""
         sequence = answers.results[0].sequence if answers.results else 0
         return next((batch for batch in self._sent.values() if sequence in batch.requests), None)
 

@@ -1,4 +1,4 @@
-"""Operations that wait in the queue of their tenant, which starts or refuses them in order, in pieces."""
+"""Operations that wait in their tenant's queue, which starts or refuses them in order and in chunks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from holdfast_node.quotas.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
 REFUSAL_COST: Final = 32
-"""Of one response of a stream that has errors, as a queue counts costs."""
+"""The cost that a queue charges for one stream response with errors."""
 _UPKEEP: Final = {DELETE: Upkeep.DELETE, TOUCH: Upkeep.RENEWAL}
 
 Item = TypeVar("Item")
@@ -26,26 +26,28 @@ class Source(Protocol[Item]):
     """A frame, whose items are encoded operations, or calls that have arrived together."""
 
     def is_wanted(self, item: Item, /) -> bool:
-        """Whether somebody still waits for its result."""
+        """Returns whether somebody still waits for the item's result."""
 
     def decode(self, item: Item, /) -> tuple[Op | DecodeError, int]:
-        """Returns its operation and its size in bytes."""
+        """Returns the item's operation and its size in bytes."""
 
     def divide(self, item: Item, keys_max: float, bytes_max: float, /) -> Sequence[Item]:
-        """Returns smaller items to take its place if it is too large for a piece, and otherwise nothing."""
+        """Splits an item that is too large for a chunk into smaller ones. Returns nothing if it fits."""
 
     def start_piece(self, items: list[Item], ops: list[Op | DecodeError], piece: Piece, /) -> None:
-        """Starts the items, and ends the piece when they are answered."""
+        """Starts the items, and ends the chunk once they are answered."""
 
     def refuse_piece(self, items: list[Item], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
         """Answers the items with the refusal."""
 
 
 class QueuedBatch(Work, Generic[Item]):
-    """The items of one source. Decoded, they may take many times the memory, so that waits for their turn.
+    """The queued items of one source.
+
+    They are decoded only when their turn comes, because decoding may multiply their memory.
 
     Attributes:
-        left: how many have neither started nor been refused.
+        left: The number of items that have neither started nor been refused.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class QueuedBatch(Work, Generic[Item]):
         self._taken: tuple[list[Item], list[Op | DecodeError]] = [], []
 
     def drop(self) -> None:
-        """Forgets the items. Those that still wait get no answer."""
+        """Forgets the items. Any that are still waiting get no response."""
         self._items, self.left = (), 0
 
     def is_over(self) -> bool:
@@ -98,7 +100,10 @@ class QueuedBatch(Work, Generic[Item]):
         self._source.start_piece(items, ops, piece)
 
     def refuse(self, problem: HoldfastError) -> int:
-        """Calls are refused one at a time, so that each gets its own time to return."""
+        """Refuses the next items, and returns the cost of doing so.
+
+        Unary calls are refused one at a time, so that each gets its own retry time.
+        """
         items: list[Item] = []
         ops: list[Op | DecodeError] = []
         cost = 0.0
@@ -117,9 +122,10 @@ class QueuedBatch(Work, Generic[Item]):
 
 
 def upkeep_of(op: Op | DecodeError) -> Upkeep | None:
-    """A delete or a touch, also in a small transaction: locks are kept and released so.
+    """Classifies an operation as a delete or a renewal, with which locks are released and kept.
 
-    A transaction may have one touch, or any number of deletes, which cost no more than that of a range.
+    A small transaction qualifies too. It may have one touch, or any number of deletes, which cost no more
+    than a range delete. Returns None for any other operation.
     """
     if not isinstance(op, Op):
         return None
@@ -131,7 +137,7 @@ def upkeep_of(op: Op | DecodeError) -> Upkeep | None:
 
 
 def _keys_of(op: Op) -> int:
-    """About how many keys an operation without a single key touches."""
+    """Estimates how many keys a multi-key or range operation touches."""
     if op.many is not None:
         return len(op.many.keys)
     if op.txn is not None:
@@ -140,7 +146,7 @@ def _keys_of(op: Op) -> int:
 
 
 def returned_bytes(results: Iterable[pb.Result]) -> int:
-    """The size of the values, pages and results of transactions."""
+    """Returns the total size of the values, pages and transaction results."""
     size = 0
     for result in results:
         if result.HasField("many"):

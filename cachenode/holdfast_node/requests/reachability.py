@@ -21,7 +21,7 @@ from holdfast_node.requests.peer_links import PeerLinks
 
 CHECK_S: Final = 0.25
 PATIENCE_TIMEOUTS, PATIENCE_ROUND_TRIPS = 1.5, 8
-"""Election timeouts for an answer, and round trips for a new connection."""
+"""How long to wait for a node: this many election timeouts, plus this many round trips to reconnect."""
 
 
 class Reachability:
@@ -30,12 +30,13 @@ class Reachability:
     def __init__(
         self, context: NodeContext, links: PeerLinks, peers: Peers, others: Callable[[], Mapping[int, str]]
     ) -> None:
-        """others: the addresses of the other nodes, by id."""
+        """Subscribes to the links' welcomes. `others` returns the addresses of the other nodes by ID."""
         self._context = context
         self._links = links
         self._peers = peers
         self._others = others
-        self._unanswered: dict[int, int] = {}  # by node: checks, which unlike seconds excuse a local pause
+        # The number of unanswered checks for each node. Unlike seconds, checks do not count a local pause.
+        self._unanswered: dict[int, int] = {}
         links.on_welcome = self.forgive
 
     async def run(self) -> None:
@@ -45,7 +46,7 @@ class Reachability:
                 self._check()
 
     def forgive(self, node: int) -> None:
-        """The node has just connected or answered."""
+        """Marks a node as reachable, because it has just connected or responded."""
         self._unanswered.pop(node, None)
         self._context.unreachable.discard(node)
 

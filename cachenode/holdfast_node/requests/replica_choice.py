@@ -1,14 +1,15 @@
 """Chooses the node for each attempt of a request, as `holdfast/_session/router.py` does in the SDK.
 
-The attempts of a request go in rounds, and a round asks each replica once. What its refusals have taught is
-kept in the request: `tried`, `hint` and `moved_to`.
+The attempts of a request go in rounds, and a round tries each replica once. The request remembers what its
+refusals have revealed in `tried`, `hint` and `moved_to`.
 
 Invariants:
 - A call that another node has forwarded is not forwarded again.
-- A node that has just failed to answer is left out, unless there is no other. An unreachable one always is.
+- A node that has just failed to respond is skipped, unless there is no other. An unreachable node is always
+  skipped.
 
-All this is only a hint: a wrong choice costs a redirect, never a wrong answer. Sends nothing and reads no
-clock.
+The choice is only a hint: a wrong one costs a redirect, but never gives a wrong result. This module sends
+nothing and reads no clock.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from holdfast_node.requests.request import Request
 from holdfast_node.shard.shard import Shard
 
 LOCAL: Final = ""
-"""In place of an address: this node."""
+"""The address that stands for this node."""
 
 
 def ranked(context: NodeContext, nodes: Iterable[int], leader: int | None) -> list[int]:
-    """The order in which to ask a group's replicas: reachable ones first, and among equals the leader."""
+    """Sorts a group's replicas in the order to try them: reachable first, and among equals the leader."""
 
     def rank(node: int) -> tuple[bool, bool]:
         is_reachable = node == context.node or context.is_connected(node)
@@ -42,14 +43,14 @@ class ReplicaChoice:
     """The gateway's choice of a node. In all methods, `shard` is the local replica, if there is one."""
 
     def __init__(self, context: NodeContext, is_unresponsive: Callable[[str], bool]) -> None:
-        """is_unresponsive: whether the node at an address has failed to answer a moment ago."""
+        """Stores `is_unresponsive`, which tells whether the node at an address has just failed to respond."""
         self._context = context
         self._is_unresponsive = is_unresponsive
 
     def next_address(self, request: Request, shard: Shard | None, leaders: dict[int | None, str]) -> str:
-        """The address for the next attempt. Starts a new round if all replicas have been asked.
+        """Returns the address for the next attempt. Starts a new round if all replicas have been tried.
 
-        leaders: caches the address for each leader, among requests that are routed together.
+        `leaders` caches the address of each leader for requests that are routed together.
         """
         if request.call.is_forwarded:
             return LOCAL
@@ -66,7 +67,10 @@ class ReplicaChoice:
         return next(iter(untried), LOCAL)
 
     def _address_of_leader(self, leader: int | None) -> str:
-        """The address that the local replica would name in its refusal, if that node seems alive."""
+        """Returns the leader's address if it is another node that seems alive, and otherwise LOCAL.
+
+        The local replica would name the same address in its refusal.
+        """
         context = self._context
         if not leader or leader == context.node or not context.is_connected(leader):
             return LOCAL
@@ -74,7 +78,7 @@ class ReplicaChoice:
         return LOCAL if leader in context.unreachable or self._is_unresponsive(address) else address
 
     def untried(self, request: Request, shard: Shard | None) -> list[str]:
-        """The addresses that were not asked in this round, the best first."""
+        """Returns the addresses that have not been tried in this round, best first."""
         addresses = self._addresses(request.entry, shard, request.hint)
         return [address for address in addresses if address not in request.tried]
 
@@ -93,7 +97,7 @@ class ReplicaChoice:
         return dict.fromkeys(alive or known)
 
     def learn_from_failure(self, request: Request, address: str, failure: HoldfastError) -> bool:
-        """Notes that the attempt at `address` has failed.
+        """Records that the attempt at `address` has failed.
 
         Returns whether the failure names a leader or a newer shard that can be asked next.
         """
@@ -114,7 +118,7 @@ class ReplicaChoice:
 
 
 def _first_place(op: Op) -> bytes:
-    """The place of an operation's first key."""
+    """Returns the place of an operation's first key."""
     if op.range is not None:
         return op.range.start
     return op.key or next(iter(op.keys()))

@@ -37,17 +37,17 @@ _NOT_YET: Any = None
 
 
 class Asked(Struct, eq=False):
-    """What a unary call, or an operation of a forwarded frame, asks for.
+    """The operation and options that a unary call, or an operation of a forwarded frame, requests.
 
     Attributes:
-        operation: without sequence and not_after_ms, unless the caller has sent a request id.
-        session: of that request id; empty: there is none.
-        token: of a SESSION read, serialized.
-        answered_below: of the request id.
-        is_row: it is one of many in its call, whose handler counts the memory of the results.
-        encoded: the operation as a session's frame had it. It is sent unchanged, and so is its error.
-        run: the writes of its key with which it must stay in order.
-        template: the decoded options of `for_gets`, or what is wrong with them.
+        operation: The operation. It lacks sequence and not_after_ms, unless the caller sent a request ID.
+        session: The session of the request ID, or empty if there is none.
+        token: The serialized token of a SESSION read.
+        answered_below: The request ID's mark of answered writes.
+        is_row: Whether this is one of many items in a call, whose handler counts the memory of the results.
+        encoded: The operation's bytes from a session's frame. They are sent unchanged, and so is the error.
+        run: The writes of the same key with which this write must stay in order.
+        template: The decoded options from `for_gets`, or the error in them.
     """
 
     namespace: str
@@ -62,7 +62,7 @@ class Asked(Struct, eq=False):
 
 
 def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> Asked:
-    """Returns what gets with these options ask for, apart from their keys."""
+    """Returns an `Asked` that all gets with these options can share, because it has no key."""
     options = get.SerializeToString()
     if len(options) + len(namespace) > _CACHED_BYTES_MAX:
         asked = _for_gets(namespace, options, is_row)
@@ -84,7 +84,10 @@ _for_frequent_gets = lru_cache(maxsize=256)(_for_gets)
 
 
 class Answered(Struct):
-    """A success. raw: an OpResult only for one of the VALUE_KINDS that this node has served itself."""
+    """A successful result with its origin.
+
+    `raw` is an OpResult only for one of the VALUE_KINDS that this node has served itself.
+    """
 
     origin: Origin
     raw: pb.Result | OpResult
@@ -95,7 +98,7 @@ class Answered(Struct):
         return pb.Result.FromString(self.encoded(0)) if isinstance(self.raw, OpResult) else self.raw
 
     def encoded(self, sequence: int) -> bytes:
-        """The encoded result, under this sequence."""
+        """Encodes the result with this sequence number."""
         if isinstance(self.raw, OpResult):
             return responses.result(sequence, GET, self.raw)
         self.raw.sequence = sequence
@@ -106,13 +109,13 @@ Done = Callable[[Answered | HoldfastError], None]
 
 
 class Cohort:
-    """Requests that have arrived alike in one pass of the event loop.
+    """Similar requests that arrived in one pass of the event loop.
 
     Attributes:
-        key: what they have in common. Requests with equal keys may share a batch.
-        requests: those that have not ended.
-        tenant: set once they are admitted.
-        deadline: of their timer, a little after that of the earliest call.
+        key: What the requests have in common. Requests with equal keys may share a batch.
+        requests: The requests that have not ended.
+        tenant: Their tenant, which is set once they are admitted.
+        deadline: When their timer fires, a little after the earliest call's deadline.
     """
 
     __slots__ = ("_expire", "deadline", "key", "requests", "tenant")
@@ -129,16 +132,19 @@ class Cohort:
 
 
 class Request(Struct, eq=False):
-    """One operation, through all its attempts.
+    """The state of one operation across all its attempts.
+
+    `attempts`, `tried`, `hint` and `moved_to` record what its failed attempts have revealed.
 
     Attributes:
-        key: of a get that shares its `asked`, which therefore has none.
-        data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with. Such a
-            get has no data, since it is encoded only for another node.
-        piece: set if the tenant's queue has started it.
-        entry, batch: the shard and the batch of the present attempt. There is no batch between attempts.
-        attempts, tried, hint, moved_to: what its failed attempts have taught.
-        refused_by: the replica that has refused its latest attempt.
+        key: The key of a get whose `asked` is shared, and therefore has no key.
+        data: The operation as it is sent. It is empty for such a get, which is encoded only for another node.
+        op: The decoded operation.
+        units: The units with which the operation was decoded.
+        piece: The chunk in which the tenant's queue started it, if it did.
+        entry: The shard of the current attempt.
+        batch: The batch of the current attempt, or None between attempts.
+        refused_by: The replica that refused the latest attempt.
     """
 
     asked: Asked
@@ -156,7 +162,7 @@ class Request(Struct, eq=False):
     entry: MapEntry = _NOT_YET
     batch: RequestBatch | None = None
     attempts: Attempts | None = None
-    tried: tuple[str, ...] = ()  # addresses, in this round
+    tried: tuple[str, ...] = ()  # The addresses tried in this round.
     hint: str = ""  # the address to ask next
     moved_to: MapEntry | None = None  # the newer shard that a refusal named
     refused_by: Origin | None = None
@@ -164,7 +170,7 @@ class Request(Struct, eq=False):
     attempt_count: int = 0
 
     def decode(self, sequence: int, units: Units | None) -> None:
-        """Sets `data`, `op` and `units`. Raises HoldfastError."""
+        """Decodes the operation into `data`, `op` and `units`. Raises HoldfastError if it is invalid."""
         asked, self.units = self.asked, units
         if (template := asked.template) is not None:
             if not isinstance(template, Op):
@@ -187,7 +193,7 @@ class Request(Struct, eq=False):
         self.op, self.is_write = op, not op.level
 
     def encoded(self) -> bytes:
-        """The operation as another node receives it."""
+        """Returns the operation's bytes, to be sent to another node."""
         if self.data:
             return self.data
         return pb.Operation(
@@ -200,7 +206,7 @@ class Request(Struct, eq=False):
         return self.attempt_count > 1
 
     def left_ms(self, now: float) -> int:
-        """Until the deadline of its call."""
+        """Returns the milliseconds that are left until the call's deadline."""
         return max(0, int(1000 * (self.call.deadline - now)))
 
     def timed(self, reason: str, began: float, parts: slow.Parts) -> slow.Timed:
@@ -213,24 +219,25 @@ class Sender(Protocol):
     """Receives the outcomes of its batches."""
 
     def expire(self, request: Request) -> None:
-        """Ends a request whose time is over."""
+        """Ends a request whose deadline has passed."""
 
     def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
-        """Removes the operations with these results from the batch."""
+        """Handles another node's results, and removes their operations from the batch."""
 
     def on_lost(self, batch: RequestBatch, why: str) -> None:
-        """The operations that are left in the batch get no answer."""
+        """Handles the loss of a batch, whose remaining operations will get no response."""
 
 
 class RequestBatch(Batch):
-    """Requests of one turn of the event loop that share caller, session and node.
+    """Requests from one pass of the event loop that share their caller, session and target node.
 
     Attributes:
-        requests: those without an answer, by sequence.
-        forwarded_for, forwarded_with: the caller, as this node vouches for it.
-        has_writes: its requests are writes. Otherwise all are reads.
-        is_open: it has not left yet, so further requests can join it.
-        is_started: its operations may have taken effect.
+        requests: The unanswered requests, by sequence number.
+        forwarded_for: The caller's identity, as this node vouches for it.
+        forwarded_with: The evidence on which this node has checked the caller.
+        has_writes: Whether the requests are writes. Otherwise they are all reads.
+        is_open: Whether the batch has not been sent yet, so that further requests can join it.
+        is_started: Whether its operations may have taken effect.
     """
 
     __slots__ = (
@@ -256,7 +263,7 @@ class RequestBatch(Batch):
         self.is_open, self.is_started = True, False
 
     def has_room(self) -> bool:
-        """Whether a further request can join it."""
+        """Returns whether another request can join the batch."""
         return self.is_open and len(self.requests) < BATCH_OPERATIONS_MAX and self.size_bytes < BATCH_BYTES
 
     def start(self, now: float) -> list[Request]:
@@ -272,7 +279,7 @@ class RequestBatch(Batch):
         return live
 
     def is_behind(self) -> bool:
-        """Whether the cancellation of one of its writes may be waiting in a socket."""
+        """Returns whether the cancellation of one of the batch's writes may be waiting in a socket."""
         return self.has_writes and any(
             not request.is_over and request.call.is_behind for request in self.requests.values()
         )

@@ -23,7 +23,7 @@ from holdfast_node.shard.origin import Origin, Span
 
 CACHED_MAX: Final = 1024
 VALUE_KINDS: Final = frozenset((GET, PUT, COMPARE_AND_SET, TOUCH))
-"""A success of these has no other fields than a revision, a value, a time to live and `deleted`."""
+"""The kinds of operation whose successful result has only a revision, a value, a TTL and `deleted`."""
 
 
 def origin_of(answers: pb.Answers) -> Origin:
@@ -62,7 +62,7 @@ def device_result(sequence: int, response: bytes) -> bytes:
 
 
 def update_result(sequence: int, response: bytes) -> bytes:
-    """The same for an `update_device`."""
+    """Encodes the Result of an `update_device`, given its encoded response."""
     return b"".join((b"\x08", varint(sequence), b"\x82\x01", varint(len(response)), response))
 
 
@@ -75,7 +75,7 @@ def _error_field(problem: HoldfastError) -> bytes:
 
 
 def answers_field(origin: Origin, results: Iterable[bytes], tag: int, more: bytes = b"") -> bytes:
-    """Encodes one element of StreamResponse.answers. more: further encoded fields."""
+    """Encodes one element of StreamResponse.answers. `more` holds further encoded fields."""
     start = _answers_start(origin.node, origin.leader, origin.level, origin.by_lease, origin.age_ms)
     parts = [start, varint(origin.stamp_ms), more]
     if origin.group:
@@ -91,7 +91,7 @@ def answers_field(origin: Origin, results: Iterable[bytes], tag: int, more: byte
 
 @lru_cache(CACHED_MAX)
 def _answers_start(node: int, leader: int, level: Any, by_lease: bool, age_ms: int | None) -> bytes:
-    """Ends with the tag of `stamp_ms`."""
+    """Encodes the start of an Answers message, up to and including the tag of `stamp_ms`."""
     answers = pb.Answers(node=node, leader=leader, level=level, by_lease=by_lease, age_ms=age_ms)
     return answers.SerializeToString() + b"\x38"
 
@@ -125,7 +125,7 @@ def header_field(context: NodeContext, origin: Origin) -> bytes:
 
 @lru_cache(CACHED_MAX)
 def _header_start(node: int, level: Any, by_lease: bool, age_ms: int | None) -> bytes:
-    """Ends with the tag of `stamp_ms`."""
+    """Encodes the start of a Header, up to and including the tag of `stamp_ms`."""
     return pb.Header(node=node, level=level, by_lease=by_lease, age_ms=age_ms).SerializeToString() + b"\x30"
 
 

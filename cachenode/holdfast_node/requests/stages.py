@@ -14,20 +14,18 @@ from functools import cached_property
 from typing import Final
 
 COLLECT: Final = 0
-"""The gateway admits the requests that have arrived, and sorts them by node."""
+"""The stage in which the gateway admits new requests, and sorts them by node."""
 START: Final = 1
-"""The gateway's batches go to the executor, or to a link."""
+"""The stage in which the gateway's batches go to the executor or to a link."""
 REPLICATE: Final = 2
-"""Raft has its turn."""
+"""The stage in which Raft has its turn."""
 ANSWER: Final = 3
-"""Replies become responses."""
+"""The stage in which replies become responses."""
 SEND: Final = 4
-"""Connections write their output."""
+"""The stage in which connections write their output."""
 
 
 class Stages:
-    """See the module docstring."""
-
     def __init__(self) -> None:
         self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(SEND + 1)]
         self._is_due = False
@@ -37,7 +35,7 @@ class Stages:
         return asyncio.get_running_loop()
 
     def soon(self, stage: int, act: Callable[[], None]) -> None:
-        """Calls `act` once, after the present callback or stage."""
+        """Schedules `act` to run once in this stage, after the current callback or stage."""
         self._waiting[stage].append(act)
         if not self._is_due:
             self._is_due = True

@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable
 
 
 class Turns:
-    """A turn ends by itself after `seconds`, so callers that are stuck do not hold up the others for ever."""
+    """A fair semaphore whose turns expire after `seconds`, so that stuck callers cannot block the others."""
 
     def __init__(self, limit: Callable[[], int], seconds: float) -> None:
         self._limit = limit
@@ -22,7 +22,7 @@ class Turns:
         self._grant()
 
     def leave(self, holder: Hashable) -> None:
-        """Ends its turn, or its wait for one. Idempotent."""
+        """Ends the holder's turn, or its wait for one. Calling it again has no effect."""
         self._line.pop(holder, None)
         if (timer := self._holders.pop(holder, None)) is not None:
             timer.cancel()

@@ -44,7 +44,7 @@ class Ticket:
 
 
 class Unsent:
-    """See the module docstring."""
+    """Accounts for the memory of a node's unsent responses, and queues the streams that need more."""
 
     __slots__ = ("_granted", "_held", "_line", "_stalled", "bytes", "bytes_max", "set_aside", "stalled_bytes")
 
@@ -67,7 +67,7 @@ class Unsent:
 
     @property
     def waiting(self) -> int:
-        """Length of the queue."""
+        """The number of streams that are waiting for memory."""
         return len(self._line)
 
     def _is_open(self) -> bool:
@@ -87,7 +87,7 @@ class Unsent:
             self._grant()
 
     def queue(self, wake: Callable[[], None]) -> Ticket:
-        """Joins the queue."""
+        """Joins the queue for memory, and returns the ticket."""
         ticket = Ticket(wake)
         self._line.append(ticket)
         self._grant()
@@ -102,18 +102,18 @@ class Unsent:
         self._grant()
 
     def set_aside_for(self, size_bytes: int) -> bool:
-        """Reserves memory for the values that a write will return. False: none is available."""
+        """Reserves memory for the values that a write will return. Returns False if there is not enough."""
         if self.set_aside + size_bytes > limits.NODE_WRITES_ANSWER_BYTES_MAX:
             return False
         self.set_aside += size_bytes
         return True
 
     def settle(self, size_bytes: int) -> None:
-        """Releases such a reservation once the values are encoded or dropped."""
+        """Releases a reservation made by `set_aside_for`, once the values are encoded or dropped."""
         self.set_aside -= size_bytes
 
     def refusal(self) -> HoldfastError:
-        """The error for a reader whose time in the queue is up."""
+        """Returns the error for a reader that has waited in the queue for too long."""
         message = (
             f"the node is sending {self.bytes} bytes to other readers; retry, or request fewer large values"
         )

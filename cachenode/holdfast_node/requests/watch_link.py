@@ -65,10 +65,13 @@ async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: S
 
 
 class WatchLink:
-    """One stream. To the side that serves it, it is a `Stream`."""
+    """The client side of one watch stream. The side that serves it sees it as a `Stream`."""
 
     def __init__(self, serve: Serve, has_room: asyncio.Event | None = None) -> None:
-        """has_room: while it is not set, no response is taken, so the other side must wait."""
+        """Starts serving the stream.
+
+        While `has_room` is not set, no response is accepted, so the other side must wait.
+        """
         self.is_over = False
         self._has_room = has_room
         self._receivers: dict[int, Receiver] = {}
@@ -111,13 +114,13 @@ class WatchLink:
                 self._deliver(pb.WatchResponse(watch=number, cancelled=broken))
 
     async def read(self) -> bytes:
-        """The next request."""
+        """Returns the next request for the serving side."""
         if (self._requests.qsize() + 1) % TURN_MESSAGES == 0:
             await asyncio.sleep(0)  # thousands of starts in a row would delay heartbeats
         return await self._requests.get()
 
     async def write(self, data: bytes, /) -> None:
-        """Takes a message with responses."""
+        """Delivers the responses in a message to their receivers."""
         for response in wire.watch_responses(data):
             while self._has_room is not None and not self._has_room.is_set():
                 await self._has_room.wait()

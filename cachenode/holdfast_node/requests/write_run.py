@@ -26,7 +26,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 VERDICTS: Final = frozenset((Reason.CONDITION_FAILED, Reason.WRONG_TYPE, Reason.PREVIOUS_NOT_KEPT))
-"""Like a success, these errors depend on the state of the key."""
+"""The errors that, like a success, depend on the state of the key."""
 
 W = TypeVar("W", bound=Hashable)
 
@@ -35,7 +35,7 @@ class OpenBatch(Protocol):
     """What a run needs to know of a batch."""
 
     def has_room(self) -> bool:
-        """Whether a further operation can join it."""
+        """Returns whether another operation can join the batch."""
 
 
 B = TypeVar("B", bound=OpenBatch)
@@ -45,8 +45,8 @@ class WriteRun(Generic[W, B]):
     """The unfinished writes of a run.
 
     Attributes:
-        batch: has the writes that are in an attempt; None: no write is.
-        refusal: if it is set, no further write is attempted, and each fails with it.
+        batch: The batch with the writes that are being attempted, or None if there are none.
+        refusal: If set, the error with which all further writes fail instead of being attempted.
     """
 
     __slots__ = (
@@ -60,7 +60,7 @@ class WriteRun(Generic[W, B]):
         self._numbers = itertools.count()
         self._positions: dict[W, int] = {}
         self._waiting: list[W] = []  # in order
-        self._due: set[W] = set()  # waiting writes that wait for nothing but their place
+        self._due: set[W] = set()  # The waiting writes that only need their turn.
         self._sent: set[W] = set()
         self._decided = -1  # the latest position that has a success or a verdict
         self._in_doubt: set[W] = set()
@@ -73,7 +73,7 @@ class WriteRun(Generic[W, B]):
         self._waiting.append(write)
 
     def mark_due(self, write: W) -> None:
-        """The write has passed its queue, or its backoff is over."""
+        """Marks a write as ready, because it has passed its queue or its backoff is over."""
         self._due.add(write)
 
     @property
@@ -84,13 +84,13 @@ class WriteRun(Generic[W, B]):
         return self.batch is None or self.batch.has_room()
 
     def take_next(self) -> W:
-        """Removes that write from the waiting ones. It must then be sent, or end."""
+        """Removes and returns the earliest waiting write. The caller must then send it or end it."""
         write = self._waiting.pop(0)
         self._due.remove(write)
         return write
 
     def refusal_of(self, write: W) -> HoldfastError | None:
-        """Why the write must have no further attempt."""
+        """Returns the error that forbids another attempt of the write, if there is one."""
         position = self._positions[write]
         if position < self._decided or (position < self._doubted and write not in self._in_doubt):
             return error(
@@ -99,16 +99,16 @@ class WriteRun(Generic[W, B]):
         return self.refusal
 
     def mark_sent(self, write: W, batch: B) -> None:
-        """The write has joined the batch."""
+        """Records that the write has joined the batch."""
         self._sent.add(write)
         self.batch = batch
 
     def mark_decided(self, write: W) -> None:
-        """The write has succeeded, or has got one of the VERDICTS."""
+        """Records that the write has succeeded, or has failed with one of the VERDICTS."""
         self._decided = max(self._decided, self._positions[write])
 
     def accept_success(self, write: W, revision: int) -> bool:
-        """Whether the write's revision agrees with its position. If so, it is recorded."""
+        """Returns whether the write's revision agrees with its position, and records it if so."""
         if write not in self._in_doubt:
             return True
         position = self._positions[write]
@@ -121,7 +121,7 @@ class WriteRun(Generic[W, B]):
         return True
 
     def mark_failed(self, write: W, failure: HoldfastError) -> None:
-        """Its attempt has failed. It waits again, and is not due yet."""
+        """Returns a write to the waiting list after a failed attempt. It is not due yet."""
         if failure.outcome is not Outcome.REFUSED:
             self._in_doubt.add(write)
             self._doubted = max(self._doubted, self._positions[write])
@@ -129,7 +129,7 @@ class WriteRun(Generic[W, B]):
         insort(self._waiting, write, key=self._positions.__getitem__)
 
     def remove(self, write: W) -> None:
-        """The write has ended."""
+        """Removes a write that has ended."""
         at = bisect_left(self._waiting, self._positions[write], key=self._positions.__getitem__)
         if write in self._waiting[at : at + 1]:
             del self._waiting[at]

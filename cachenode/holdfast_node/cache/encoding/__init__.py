@@ -1,1 +1,1 @@
-"""Log entries, client operations and snapshots of the cache, to bytes and back."""
+"""Encodes and decodes the cache's log entries, client operations and snapshots."""

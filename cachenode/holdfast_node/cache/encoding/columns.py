@@ -1,6 +1,6 @@
 """Decodes GetMany and PutMany as columns.
 
-Each check covers a whole column in one call, so a row costs a fraction of a message.
+Each check covers a whole column in one call, so an item costs far less than a message of its own.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
-    """Raises DecodeError."""
+    """Decodes a GetMany operation. Raises DecodeError if it is invalid."""
     part = message.get_many
     places, get = _places("get_many", message, part, units), part.get
     check_known("get_many.get", get)
@@ -42,7 +42,7 @@ def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units
 
 
 def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
-    """Raises DecodeError."""
+    """Decodes a PutMany operation. Raises DecodeError if it is invalid."""
     part = message.put_many
     places = _places("put_many", message, part, units)
     values, sequences, not_afters, ttls = (

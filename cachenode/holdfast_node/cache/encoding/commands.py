@@ -35,7 +35,7 @@ from holdfast_node.v1 import command_pb2 as stored
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
 RAISE_LEVEL, RESTORE_KEYS = 9, 10
-# Of a policy with an epoch, or a slice of its namespace's limits: feature level 4.
+# The version of a policy that has an epoch or a slice of its namespace's limits (feature level 4).
 SLICED_VERSION = 2
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
@@ -46,20 +46,20 @@ AUTHORED_VERSION = 3
 COLUMNS_VERSION = 4
 # The version of a BATCH with victims.
 VICTIMS_VERSION = 5
-_AHEAD_MS_MAX = 2**53  # more than any clock shows, and little enough to be added to a stamp
+_AHEAD_MS_MAX = 2**53  # Exceeds any clock, but can safely be added to a stamp.
 _CONTAINER = struct.Struct("<BBQ")
 
 
 class UnknownEntryError(ValueError):
-    """This program does not know the entry's kind, version or content. The replica must stop."""
+    """Raised for an entry whose kind, version or content is unknown. The replica must then stop."""
 
 
 class Run(Struct, frozen=True):
-    """The operations of one frame in a batch.
+    """The operations that one frame contributes to a batch.
 
     Attributes:
-        session: if it is empty, retried writes are not recognised.
-        decoded: the same operations, on the leader that has proposed them.
+        session: The ID of the client's session. If it is empty, retried writes are not recognised.
+        decoded: The same operations in decoded form. Only the leader that proposed them has these.
     """
 
     session: bytes
@@ -86,7 +86,7 @@ class RestoredKeys(NamedTuple):
     revision: int
 
     def checked(self) -> RestoredKeys:
-        """Raises ValueError unless every replica can store them."""
+        """Returns these keys, or raises ValueError if a replica could not store them."""
         places, records = list(map(len, self.places)), list(map(len, self.records))
         if len(places) != len(records) or len(places) > limits.ENTRY_KEYS_MAX:
             raise ValueError(f"each place needs one record, and there may be {limits.ENTRY_KEYS_MAX}")
@@ -129,7 +129,7 @@ def encode_batch(
     has_columns: bool = False,
     victims: Victims | None = None,
 ) -> bytes:
-    """An entry of client operations, as they were received. units: of a hashed namespace."""
+    """Encodes an entry with client operations as they were received. A hashed namespace has `units`."""
     version = VERSION if units is None else PLACED_VERSION
     fields: list[bytes] = []
     # Joining the bytes takes a third of the time of protobuf's objects. The comments name the tags.
@@ -162,29 +162,29 @@ def _units_field(units: Units) -> bytes:
 
 
 def encode_restored(stamp_ms: int, keys: RestoredKeys) -> bytes:
-    """An entry with keys of a backup. Raises ValueError."""
+    """Encodes an entry that restores keys from a backup. Raises ValueError if they are invalid."""
     payload = stored.RestoreKeys(**keys.checked()._asdict()).SerializeToString()
     return _CONTAINER.pack(RESTORE_KEYS, VERSION, stamp_ms) + payload
 
 
 def encode_touch(stamp_ms: int, keys: Iterable[bytes]) -> bytes:
-    """An entry with the keys of sampled reads, at most TOUCH_KEYS_MAX."""
+    """Encodes an entry with the keys of sampled reads. There may be at most TOUCH_KEYS_MAX."""
     payload = stored.TouchSamples(keys=keys).SerializeToString()
     return _CONTAINER.pack(TOUCH_SAMPLES, VERSION, stamp_ms) + payload
 
 
 def encode_expire(stamp_ms: int, keys_max: int = limits.EXPIRE_KEYS_MAX) -> bytes:
-    """An entry that removes keys whose deadline is at or before the stamp."""
+    """Encodes an entry that removes the keys whose deadline is at or before the stamp."""
     return _CONTAINER.pack(EXPIRE, VERSION, stamp_ms) + stored.Expire(keys_max=keys_max).SerializeToString()
 
 
 def encode_evict(stamp_ms: int, keys_max: int = limits.EVICT_KEYS_MAX) -> bytes:
-    """An entry that evicts keys while the state is over its budget."""
+    """Encodes an entry that evicts keys while the state is over its budget."""
     return _CONTAINER.pack(EVICT, VERSION, stamp_ms) + stored.Evict(keys_max=keys_max).SerializeToString()
 
 
 def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
-    """An entry that changes the policy."""
+    """Encodes an entry that changes the policy."""
     problem = policy.problem()
     if problem:
         raise ValueError(problem)
@@ -194,13 +194,13 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
 
 
 def encode_level(stamp_ms: int, level: int) -> bytes:
-    """An entry that raises the group's feature level."""
+    """Encodes an entry that raises the group's feature level."""
     payload = stored.RaiseLevel(level=level).SerializeToString()
     return _CONTAINER.pack(RAISE_LEVEL, VERSION, stamp_ms) + payload
 
 
 def encode_seal(stamp_ms: int, seal: Seal) -> bytes:
-    """An entry that seals the shard. Raises ValueError."""
+    """Encodes an entry that seals the shard. Raises ValueError if the seal is invalid."""
     problem = seal.problem()
     if problem:
         raise ValueError(problem)
@@ -208,17 +208,17 @@ def encode_seal(stamp_ms: int, seal: Seal) -> bytes:
 
 
 def encode_abort(stamp_ms: int, plan: int) -> bytes:
-    """An entry that aborts a plan."""
+    """Encodes an entry that aborts a plan."""
     return _CONTAINER.pack(ABORT, VERSION, stamp_ms) + stored.Abort(plan=plan).SerializeToString()
 
 
 def encode_unseal(stamp_ms: int, plan: int) -> bytes:
-    """An entry that lifts a Seal that does not decide."""
+    """Encodes an entry that lifts a non-deciding Seal."""
     return _CONTAINER.pack(UNSEAL, VERSION, stamp_ms) + stored.Unseal(plan=plan).SerializeToString()
 
 
 def encode_seal_command(stamp_ms: int, command: SealCommand) -> bytes:
-    """The entry of a Seal, an Abort or an Unseal. Raises ValueError."""
+    """Encodes the entry for a Seal, an Abort or an Unseal. Raises ValueError for an invalid Seal."""
     if isinstance(command, Seal):
         return encode_seal(stamp_ms, command)
     encode = encode_abort if isinstance(command, Abort) else encode_unseal
@@ -237,7 +237,7 @@ def seal_message(seal: Seal) -> stored.Seal:
 
 
 def seal_of(message: stored.Seal) -> Seal:
-    """Converts a seal from its stored form. Raises ValueError."""
+    """Converts a seal from its stored form. Raises ValueError if it is invalid."""
     seal = Seal(
         message.plan,
         message.decides,
@@ -270,7 +270,7 @@ def policy_message(policy: Policy) -> stored.Policy:
 
 
 def policy_of(message: stored.Policy) -> Policy:
-    """Converts a policy from its stored form. Raises ValueError."""
+    """Converts a policy from its stored form. Raises ValueError if it is invalid."""
     policy = Policy(
         message.budget_bytes,
         Eviction(message.eviction),
@@ -296,7 +296,7 @@ def units_message(units: Units) -> types_pb2.Units:
 
 
 def units_of(message: types_pb2.Units) -> Units:
-    """Converts units from their stored form. Raises ValueError."""
+    """Converts units from their stored form. Raises ValueError if they are invalid."""
     return _units(message.parts, message.separator)
 
 
@@ -308,7 +308,7 @@ def _units(parts: int, separator: bytes) -> Units:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Decodes an entry. Raises UnknownEntryError."""
+    """Decodes a log entry. Raises UnknownEntryError if this release cannot read it."""
     try:
         kind, version, stamp_ms = _CONTAINER.unpack_from(data)
     except struct.error:
@@ -389,7 +389,7 @@ def _plan_of(plan: int) -> int:
     return plan
 
 
-# By kind and version.
+# The decoder for each kind and version of entry.
 _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (BATCH, VERSION): partial(_batch, VERSION),
     (BATCH, PLACED_VERSION): partial(_batch, PLACED_VERSION),

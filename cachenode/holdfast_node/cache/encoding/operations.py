@@ -1,15 +1,17 @@
-"""Decodes client operations and validates them.
+"""Decodes and validates client operations.
 
-Every replica decodes an operation once. All that passes `decode_operation` can be applied by every replica;
-no later code validates it.
+Every replica decodes an operation once. No later code validates it, so every replica must be able to apply
+whatever `decode_operation` accepts.
 
-Keys become places here: clients name keys, and everything behind this module works on places. `units` are
-those of a hashed namespace; None: the namespace is not hashed.
+Keys become places here: clients name keys, and all code behind this module works on places. The `units`
+argument gives the units of a hashed namespace, and is None for a namespace that is not hashed.
 
 plain.py decodes the most frequent operations without protobuf, and columns.py decodes GetMany and PutMany.
+commands.py decodes the entry that contains the operations, and node/shard_routing.py finds the shard of a
+key.
 
-Invariant: the result is an `Op` or a `DecodeError`, for any bytes.
-commands.py decodes the entry around operations; node/shard_routing.py finds the shard of a key.
+Invariant: for any bytes, the result is an `Op` or a `DecodeError`.
+
 Source: proto/holdfast/v1/cache.proto for every bound.
 """
 
@@ -79,7 +81,10 @@ _NOT_AFTER_TAG = b"\x18"
 TEXT_FIELDS: tuple[Literal["key_text", "value_text", "prefix_text", "txn_text"], ...] = (
     "key_text", "value_text", "prefix_text", "txn_text",
 )  # fmt: skip
-"""The node that receives them converts them. They must not reach a log: older replicas would refuse them."""
+"""The text fields, which the receiving node converts.
+
+They must not reach a log, because older replicas would refuse them.
+"""
 
 
 def decode_operation(data: bytes, units: Units | None = None) -> Op:
@@ -143,12 +148,15 @@ def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, 
 
 
 def idempotent_check(op: Op, data: bytes) -> int:
-    """The `check` of a write with an idempotency key. It omits not_after, which differs in each attempt."""
+    """Returns the `check` of a write with an idempotency key.
+
+    The checksum omits not_after, which differs in each attempt.
+    """
     return zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
 
 
 def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    """`message` is the parsed `data`."""
+    """Validates `message`, which was parsed from `data`, and converts it to an `Op`."""
     check_known("", message)
     for name in filter(message.HasField, TEXT_FIELDS):
         raise DecodeError(name, "needs `forward` in its frame")
@@ -176,7 +184,7 @@ def _not_after(message: pb.Operation) -> int:
 def _range(
     prefix: str, part: pb.KeyRange, units: Units | None, *, is_read: bool = False
 ) -> tuple[KeyRange, KeyRange | None]:
-    """The range of places, and which of the keys in it the operation is about; None: all."""
+    """Returns the range of places, and the range of keys to select within it, or None to select all."""
     keys = _keys(prefix, part, is_read=is_read)
     field = prefix + "places"
     if part.HasField("places") != (units is not None):
@@ -194,7 +202,7 @@ def _range(
 def _places(field: str, part: pb.Places) -> KeyRange:
     check_known(field, part)
     for name, place in (("start", part.start), ("end", part.end)):
-        # One more than a place: a page may end just after the longest.
+        # One extra byte is allowed, because a page may end just after the longest place.
         if len(place) > limits.PLACE_BYTES_MAX + 1:
             raise DecodeError(f"{field}.{name}", f"may have {limits.PLACE_BYTES_MAX + 1} bytes")
     if part.end and part.start >= part.end:
@@ -205,7 +213,8 @@ def _places(field: str, part: pb.Places) -> KeyRange:
 def _keys(prefix: str, part: pb.KeyRange, *, is_read: bool) -> KeyRange:
     check_known(prefix[:-1], part)
     start, end = part.start, part.end
-    # The range of just the longest key ends with one more byte. In a write, older replicas would refuse that.
+    # A range that holds only a key of the maximum length has an end that is one byte longer. Only reads may
+    # use it, because older replicas would refuse it in a write.
     checked_end = start if is_read and end == start + b"\0" else end
     for name, key in (("prefix", part.prefix), ("start", start), ("end", checked_end)):
         if len(key) > limits.KEY_BYTES_MAX:
@@ -253,7 +262,7 @@ def _put(prefix: str, part: pb.Put) -> tuple[bytes, int, int, int, bool]:
 
 
 def _write_head(message: pb.Operation, units: Units | None) -> tuple[bytes, int]:
-    """The place and the not_after of a write to one key."""
+    """Returns the place and the not_after of a write to one key."""
     return _place("key", message.key, units), _not_after(message)
 
 
@@ -343,7 +352,7 @@ def _decode_scan(sequence: int, message: pb.Operation, _: bytes, units: Units | 
     span, among = _range("scan.range.", part.range, units, is_read=True)
     start = getattr(part, "from")
     longest = limits.KEY_BYTES_MAX if units is None else limits.PLACE_BYTES_MAX
-    if len(start) > longest + 1:  # one more than a key: a page may end just after the longest
+    if len(start) > longest + 1:  # A page may end just after the longest key.
         raise key_problem("scan.from", start)
     if start:
         if start < span.start or (span.end and start > span.end):
@@ -436,7 +445,10 @@ def _decode_mirror_step(sequence: int, message: pb.Operation, data: bytes, units
 
 
 def check_device_operation(kind: str, message: pb.Operation, request: Message) -> None:
-    """Checks what the operation has around its request. Devices checks the rest. Raises DecodeError."""
+    """Validates the fields around a device request, and raises DecodeError if one is invalid.
+
+    The Devices service validates the request itself.
+    """
     if message.key or message.not_after_ms:
         raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {kind}")
     check_known(kind, request)
@@ -456,7 +468,7 @@ def _decode_update_device(sequence: int, message: pb.Operation, data: bytes, uni
 
 
 def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    """A get that asks for nothing but the document is a GET of the device's key."""
+    """Decodes the get of a device. If it only needs the document, it becomes a GET of the device's key."""
     request = message.get_device
     check_device_operation("get_device", message, request)
     if (template := device_get_template(request)) is None:
@@ -468,7 +480,7 @@ def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units:
 
 
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
-    """The place of a key. Refuses a key outside its bounds."""
+    """Returns the place of a key. Raises DecodeError if the key is empty or too long."""
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
         raise key_problem(field, key)
     return key if units is None else units.placed(key)

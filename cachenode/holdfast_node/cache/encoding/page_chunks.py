@@ -1,6 +1,7 @@
-"""Writes pages into the chunks of a snapshot as they are, and reads them back. Neither visits a key.
+"""Copies pages into the chunks of a snapshot and back, without visiting their keys.
 
-Nothing checks the inside of a page. The digest in the tail proves it before the state is installed.
+The content of a page is not checked here. The digest in the snapshot's tail verifies it before the state is
+installed.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from holdfast_node.v1 import snapshot_pb2 as pb
 def chunks_of(
     starts: list[bytes], pages: list[Page], owner: pb.Records, numbers: dict[Dictionary | None, int]
 ) -> Iterator[pb.Chunk]:
-    """Takes the pages from the end of the lists. numbers: of the dictionaries written so far."""
+    """Yields chunks of pages, which it pops from the end of `starts` and `pages`.
+
+    `numbers` maps each dictionary that has been written so far to its number.
+    """
     while pages:
         chunk, room = pb.Chunk(records=owner), CHUNK_BYTES_MAX
         add = chunk.records.pages.add
@@ -42,7 +46,10 @@ def chunks_of(
 
 
 def page_in(stored: pb.Page, dictionaries: Sequence[Dictionary | None]) -> Page:
-    """dictionaries: by number. Raises ValueError."""
+    """Converts a page from its stored form.
+
+    Raises ValueError if the page's dictionary is not in `dictionaries`, which is indexed by number.
+    """
     if stored.dictionary >= len(dictionaries):
         raise ValueError("a page needs a dictionary that the snapshot lacks")
     pairs = stored.outside

@@ -1,4 +1,4 @@
-"""Decodes frequent operations straight from their bytes. Protobuf's objects cost more than their work.
+"""Decodes frequent operations straight from their bytes, to avoid the cost of protobuf's objects.
 
 These are gets, puts with no other option than a time to live, and the gets and writes of device documents.
 This module knows only the shortest encoding, with the fields in their order, and operations.py decodes all
@@ -45,7 +45,7 @@ _match_before_device = re.compile(rb"\x08" + _NUMBER + rb"\xca\x01" + _SIZE + rb
 
 _VIEWS: Final = frozenset(DevicesGetRequest.View.values())
 _FREQUENT_MAX: Final = 2048
-_GET_TAG: Final = 0x42  # of Operation.get
+_GET_TAG: Final = 0x42  # The tag of Operation.get.
 _GET_BYTES_MAX: Final = 16
 
 
@@ -57,7 +57,7 @@ def _number(encoded: bytes) -> int:
 
 
 class _FrequentNumbers(dict[bytes, int]):
-    """Decodes sizes and times, which many writes share, once for each."""
+    """A cache of decoded varints for sizes and times, which many writes share."""
 
     def __missing__(self, encoded: bytes) -> int:
         if len(self) >= _FREQUENT_MAX:
@@ -97,7 +97,7 @@ def get_template(get: pb.Get) -> Op:
 
 @lru_cache(maxsize=256)
 def _decode_template(encoded: bytes) -> Op | None:
-    """As `get_template`, if the bytes are exactly one valid field Operation.get."""
+    """Returns the `get_template` for exactly one valid Operation.get field, or None for other bytes."""
     try:
         is_whole = encoded[1:2] == bytes([max(0, len(encoded) - 2)])
         return get_template(pb.Get.FromString(encoded[2:])) if is_whole else None
@@ -106,7 +106,7 @@ def _decode_template(encoded: bytes) -> Op | None:
 
 
 def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
-    """Returns the operation, if the bytes after the key are those of a plain put."""
+    """Decodes the bytes after the key as a plain put or a document write, or returns None."""
     if (put := _match_before_value(data, key_end)) is None:
         return _decode_document_write(sequence, key, data, key_end)
     not_after, put_size, value_size = put.groups()
@@ -123,7 +123,7 @@ def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | No
 
 
 def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
-    """Returns the operation, if the bytes after the key are those of a compare-and-set by Devices."""
+    """Decodes the bytes after the key as a compare-and-set by Devices, or returns None."""
     if (write := _match_before_document(data, key_end)) is None:
         return None
     not_after, write_size, revision, value_size = write.groups()
@@ -159,7 +159,7 @@ def document_write(op: Op, name: bytes, revision: int, value: bytes, not_after: 
 
 
 def _decode_device_get(data: bytes, units: Units | None) -> Op | None:
-    """Returns the operation, if it is the get of a device with no other options than a level and a view."""
+    """Decodes the get of a device whose only options are a level and a view, or returns None."""
     if (head := _match_before_device(data)) is None:
         return None
     sequence, get_size, name_size = head.groups()
@@ -182,7 +182,7 @@ def _decode_device_get(data: bytes, units: Units | None) -> Op | None:
 
 
 def device_get_template(request: DevicesGetRequest) -> Op | None:
-    """As `get_template`. None: the request needs more than the get of the device's key."""
+    """Returns a get template with the request's options, or None if a plain get cannot serve it."""
     if request.fetch or request.with_token or request.token or request.view not in _VIEWS:
         return None
     level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)

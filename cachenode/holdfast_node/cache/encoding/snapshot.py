@@ -48,21 +48,24 @@ from holdfast_node.v1 import snapshot_pb2 as pb
 
 FORMAT = 2
 SIFTING_FORMAT = 3
-"""Used while inherited events are still being filtered. An older release would trim the history too early."""
+"""The format while inherited events are still being filtered.
+
+An older release would trim the history too early.
+"""
 LEVEL_FORMAT = 4
-"""Used above feature level 0. The level in the head then decides what else the chunks may contain."""
+"""The format above feature level 0. The level in the head decides what else the chunks may contain."""
 XXH3_FORMAT = 5
-"""Used from feature level 7. SHA-256 would take a quarter of the time in which pages are written."""
-# Bounds of a chunk with many small items, and of a step of a digest. Each takes about a millisecond.
+"""The format from feature level 7 on. SHA-256 would take a quarter of the time spent writing pages."""
+# These limit the small items in one chunk or one digest step, so that each takes about a millisecond.
 _APPLIED_PER_CHUNK = 200
 _EVENTS_PER_CHUNK = 200
 _APPLIED_PER_STEP = 200
 _KEYS_PER_STEP = 200
 _KEYS_PER_PIECE = 800
-"""Of a backup. Each piece waits for a turn of the loop."""
+"""The number of keys in a chunk of a backup. Each chunk waits for a pass of the event loop."""
 _SIZE = struct.Struct("<I")
 _Owner = tuple[int, int]
-"""Of records: the id of a consumer, and the index among the `parts` of its queue."""
+"""Identifies the owner of records by a consumer's ID and an index into the `parts` of its queue."""
 _KEYS: _Owner = (0, 0)
 _QUEUED, _REFUSED, _MARKS, _DISCARDED, _DELETED = range(5)
 _LOST: _Owner = (0, _DISCARDED)
@@ -74,7 +77,7 @@ class CorruptImageError(ValueError):
 
 
 class Image:
-    """One moment of a state. Read it once, with `chunks` or `digest_steps`, then call `release`.
+    """A frozen view of a state. Read it once with `chunks` or `digest_steps`, then call `release`.
 
     Each page is released as soon as it has been read, because the state may have replaced it.
     """
@@ -105,7 +108,7 @@ class Image:
         beside_keys = {_LOST: space.lost.keys, _TOMBSTONES: space.tombstones}
         held = {_KEYS: space.pages} | {owner: part for owner, part in beside_keys.items() if part.key_count}
         for number, queue in space.queues.items():
-            # Below feature level 5 the digest must not name the parts that came with it.
+            # Below feature level 5, the digest must not include the parts that level 5 introduced.
             held |= {
                 (number, at): part for at, part in enumerate(queue.parts) if at < _MARKS or part.key_count
             }
@@ -118,7 +121,7 @@ class Image:
         for session in self._sessions:
             session.shared = session.shared or FROZEN
         self.sift_entries = space.history.sift_entries
-        # By line; 0 is the own one.
+        # The events of each line of the history. Index 0 is the shard's own line.
         self._events = space.history.pieces()
         self._event_count = 0
 
@@ -128,7 +131,7 @@ class Image:
         return sum(min(size, pages.replaced_bytes - before) for pages, before, size in self._sources)
 
     def release(self) -> None:
-        """Ends the freeze. Idempotent."""
+        """Releases the frozen pages, sessions and events. Calling it again has no effect."""
         if self not in self._alive:
             return
         self._alive.remove(self)
@@ -154,7 +157,7 @@ class Image:
                 yield owner, records
 
     def chunks(self) -> Iterator[bytes]:
-        """The state in pieces of at most about 256 KiB. A single larger value exceeds that."""
+        """Yields the state in chunks of up to about 256 KiB, or more if a single value is larger."""
         seal = _seal_for(self._format())
         for chunk in self._parts():
             data = chunk.SerializeToString()
@@ -175,7 +178,10 @@ class Image:
         yield pb.Chunk(tail=tail).SerializeToString()
 
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
-        """Instead of `chunks`: only the keys and their records, in order and in pieces of the same size."""
+        """Yields only the keys and their records, in key order.
+
+        Use it instead of `chunks`, whose size limit it shares.
+        """
         self._events = []
         for owner, records in self._pages_read(_KEYS_PER_PIECE):
             if owner == _KEYS:
@@ -297,7 +303,7 @@ class Image:
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
         )  # fmt: skip
         digest = hashlib.sha256(repr(facts).encode())
-        if self.level:  # at level 0 the digest is compared with that of release 0.1.0
+        if self.level:  # At level 0, the digest must match the one that release 0.1.0 computes.
             digest.update(b"level %d" % self.level)
         if self.sealed is not None and self.sealed.ahead_ms:
             digest.update(b"ahead %d" % self.sealed.ahead_ms)
@@ -319,12 +325,15 @@ class Image:
 
 
 def _seal_for(snapshot_format: int) -> hashlib._Hash | xxh3_128:
-    """The hash over all chunks. It detects damage, and is no signature."""
+    """Returns a new hash for the checksum over all chunks. It detects damage, but is not a signature."""
     return xxh3_128() if snapshot_format == XXH3_FORMAT else hashlib.sha256()
 
 
 def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
-    """The keys and records of a page in order. A single value may exceed CHUNK_BYTES_MAX."""
+    """Yields the keys and records in key order, as chunks of input for the digest.
+
+    A single value may exceed CHUNK_BYTES_MAX.
+    """
     parts: list[bytes] = []
     size = 0
     for count, key in enumerate(sorted(records), 1):
@@ -349,7 +358,7 @@ def _no_records(consumer: int, at: int) -> pb.Records:
 
 
 def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
-    """The keys of one page; several chunks if the values are large."""
+    """Yields the records in key order as one chunk, or as several if the values are large."""
     keys = sorted(records)
     values = list(map(records.__getitem__, keys))
     sizes = map(add, map(len, keys), map(len, values))
@@ -366,9 +375,9 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
 
 
 def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chunk]:
-    """The events of one line. They are removed from `pieces`.
+    """Yields the events of one line in chunks, and removes them from `pieces`.
 
-    A chunk may be empty if many events in a row belong to other keys.
+    A chunk may be empty if many consecutive events belong to other shards' keys.
     """
     part, size, looked = pb.Events(line=line), 0, 0
     for piece in pieces:
@@ -450,16 +459,16 @@ class Builder:
         self.space = Content(Policy())
         self.sessions = Sessions()
         self.seal_state = SealState()
-        # The line of the latest events. Closed lines come first, then the own one.
+        # The line that the latest events belonged to. Closed lines precede the shard's own line.
         self._line = 0
         self._seal = _seal_for(FORMAT)
         self._dictionaries: list[Dictionary | None] = [None]
         self._has_head = False
         self._is_done = False
-        self._revision = 0  # of the latest event of that line
+        self._revision = 0  # The revision of that line's latest event.
 
     def feed(self, chunk: bytes) -> None:
-        """Adds the next chunk. Raises CorruptImageError."""
+        """Adds the next chunk. Raises CorruptImageError if it is invalid."""
         try:
             self._take(pb.Chunk.FromString(chunk))
         except (WireError, ValueError, LookupError, struct.error) as problem:
@@ -468,7 +477,7 @@ class Builder:
         self._seal.update(chunk)
 
     def finish(self) -> None:
-        """Call after the last chunk. Raises CorruptImageError if chunks are missing."""
+        """Checks that the snapshot is complete, and raises CorruptImageError if chunks are missing."""
         if not self._is_done:
             raise CorruptImageError("the snapshot ends before its tail")
 

@@ -1,1 +1,1 @@
-"""What a shard keeps: records in pages, deadlines, the history of changes, and which keys are evicted."""
+"""A shard's data: records in pages, their deadlines, the history of changes, and eviction."""

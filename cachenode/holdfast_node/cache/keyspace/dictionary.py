@@ -1,4 +1,7 @@
-"""Compresses single values with a trained zstd dictionary. It is local: no result depends on it."""
+"""Compresses individual values with a trained zstd dictionary.
+
+Compression is local to a replica, and no result depends on it.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +13,24 @@ import zstandard
 
 DICTIONARY_BYTES: Final = 16 << 10
 VALUE_BYTES: Final = range(48, 16 << 10)
-"""Smaller values gain nothing, and larger ones would take too long on the event loop."""
+"""The sizes of values that are worth compressing.
+
+Smaller values gain nothing, and larger ones would take too long on the event loop.
+"""
 KEPT_SHARE_MAX: Final = 0.85
-"""A value that would keep more of its size stays as it is."""
+"""The largest ratio of compressed to original size at which a value is stored compressed."""
 _PARAMETERS: Final = zstandard.ZstdCompressionParameters.from_level(
     1, format=zstandard.FORMAT_ZSTD1_MAGICLESS, write_dict_id=0, source_size=256, dict_size=DICTIONARY_BYTES
 )
 
 
 class Dictionary:
-    """The pages that use a dictionary refer to it, so it is freed with the last of them."""
+    """A zstd dictionary with its compressor and decompressor. It is freed with the last page that uses it."""
 
     __slots__ = ("__weakref__", "compress", "data", "decompress")
 
     def __init__(self, data: bytes) -> None:
-        """Raises ValueError if the bytes are no dictionary."""
+        """Parses the dictionary. Raises ValueError if the bytes are not a valid dictionary."""
         self.data = data
         try:
             parsed = zstandard.ZstdCompressionDict(data, dict_type=zstandard.DICT_TYPE_FULLDICT)
@@ -41,12 +47,12 @@ _loaded: Final[WeakValueDictionary[bytes, Dictionary]] = WeakValueDictionary()
 
 
 def load(data: bytes) -> Dictionary:
-    """Returns one object for all shards that have this dictionary. Raises ValueError."""
+    """Returns the dictionary for these bytes, shared by all shards. Raises ValueError if it is damaged."""
     return _loaded.get(data) or _loaded.setdefault(data, Dictionary(data))
 
 
 def train(values: Sequence[bytes]) -> Dictionary | None:
-    """Returns None if there are too few values. Call it off the event loop."""
+    """Trains a dictionary, or returns None if there are too few values. Call it off the event loop."""
     try:
         # Without `k` and `d`, zstd would train several times to find the best ones. `f` sizes its table.
         return Dictionary(

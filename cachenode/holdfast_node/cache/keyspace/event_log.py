@@ -1,4 +1,4 @@
-"""The events of one line of a history. Only those at its two ends are objects; the rest is compressed."""
+"""Stores the events of one line of a history, compressing all but the oldest and the newest."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import zstandard
 from msgspec import Struct, msgpack
 
 Change = tuple[int, bytes, int, bytes | None, bytes | None, int, *tuple[tuple[str, int], ...]]
-"""The fields of history.Event, then its size as counted against history_bytes.
+"""An event as it is stored: the fields of history.Event, then its size against history_bytes.
 
-If the author is kept, it follows with the entry's stamp.
+If the author is kept, a last field holds the author and the entry's stamp.
 """
 
 BLOCK_EVENTS = 128
 BLOCK_BYTES_MAX: Final = 256 << 10
-"""Larger events stay objects, which cost little beside their values."""
+"""The size above which a block stays uncompressed. Objects add little to such large values."""
 
 _compress: Final = zstandard.ZstdCompressor(level=-1).compress
 _decompress: Final = zstandard.ZstdDecompressor().decompress
@@ -28,7 +28,7 @@ _decode: Final = msgpack.Decoder(list[tuple[int | bytes | tuple[str, int] | None
 
 
 class Block(Struct, frozen=True, gc=False):
-    """Consecutive events, with their number, their counted size and the revision of the last."""
+    """Consecutive events, with their count, their accounted size and the last event's revision."""
 
     content: bytes | tuple[Change, ...]
     count: int
@@ -39,7 +39,7 @@ class Block(Struct, frozen=True, gc=False):
     def of(events: Sequence[Change]) -> Block:
         if (counted_bytes := sum([event[5] for event in events])) > BLOCK_BYTES_MAX:
             return Block(tuple(events), len(events), counted_bytes, events[-1][2])
-        # A copy, because the compressor's result holds more memory than its length.
+        # Copy the result, because the compressor allocates more memory than the result's length.
         data = bytes(memoryview(_compress(msgpack.encode(events))))
         return Block(data, len(events), counted_bytes, events[-1][2])
 
@@ -49,7 +49,7 @@ class Block(Struct, frozen=True, gc=False):
 
 
 class EventLog:
-    """Events in order. Add to `newest`, and call `pack` from time to time."""
+    """An ordered sequence of events. Callers append to `newest`, and call `pack` from time to time."""
 
     __slots__ = ("_blocks", "_oldest", "_packed_count", "newest")
 
@@ -75,13 +75,13 @@ class EventLog:
         yield from reversed(self._oldest)
 
     def after(self, revision: int) -> Iterator[Change]:
-        """Yields the events of later revisions. It decompresses a block only when it gets there."""
+        """Yields the events after `revision`, decompressing each block only when it is reached."""
         first = bisect_right(self._blocks, revision, key=attrgetter("revision"))
         packed = chain.from_iterable(map(Block.events, islice(self._blocks, first, None)))
         return (event for event in chain(self._oldest, packed, self.newest) if event[2] > revision)
 
     def pack(self) -> None:
-        """Compresses as many of the newest events as fill blocks."""
+        """Compresses the newest events into as many full blocks as possible."""
         while len(self.newest) >= BLOCK_EVENTS:
             self._append(Block.of(self.newest[:BLOCK_EVENTS]))
             del self.newest[:BLOCK_EVENTS]
@@ -105,7 +105,10 @@ class EventLog:
         return self._blocks.popleft()
 
     def oldest(self) -> deque[Change]:
-        """Returns some of the first events, which the caller may pop from the left. Empty: there are none."""
+        """Returns some of the oldest events, which the caller may pop from the left.
+
+        The result is empty only if the log is empty.
+        """
         if not self._oldest and self._blocks:
             block = self._blocks.popleft()
             self._packed_count -= block.count
@@ -116,7 +119,7 @@ class EventLog:
         return self._oldest
 
     def copy(self) -> EventLog:
-        """Returns the events of this moment. The blocks are shared."""
+        """Returns a copy of the log that shares its blocks."""
         other = EventLog()
         other._oldest, other._blocks, other.newest = (
             self._oldest.copy(),

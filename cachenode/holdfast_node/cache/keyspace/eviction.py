@@ -1,4 +1,4 @@
-"""Evicts keys when a shard exceeds its budget: those that the entry names, or else those that CLOCK finds.
+"""Evicts keys when a shard exceeds its budget. The log entry names them, or CLOCK selects them.
 
 The leader names victims if the namespace has another policy than CLOCK (eviction/).
 
@@ -30,18 +30,18 @@ from holdfast_node.limits import BUDGET_OVERSHOOT, SLICE_OVERSHOOT
 RECENCY_MAX = 3
 RECENCY_NEW = 1
 FULL_RETRY_MS = 1000
-"""About the time in which room that a delete frees reaches all shards."""
+"""The retry delay for a full namespace: roughly the time until freed capacity reaches all shards."""
 _BEHIND = OpResult(int(Reason.BUSY), message="eviction is behind the writes", retry_after_ms=20)
-# Recency is a part of the record, so changing it copies the value: a visit counts once more for each of
-# these.
+# Recency is part of the record, so changing it copies the value. A visit therefore counts as one more visit
+# for every this many bytes.
 _LOOK_BYTES = 16 * 1024
 
 
 def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[bytes]) -> OpResult | None:
-    """Evicts keys until `growth` fits, in the revision of the write that needs the room.
+    """Evicts keys until `growth` fits, in the revision of the write that needs the space.
 
-    `written` is what the written keys will count for; `spared` are these keys, which are not evicted. Returns
-    the refusal if the write is not possible; then nothing was evicted.
+    `spared` holds the keys being written, which are never evicted, and `written` is their size after the
+    write. If the write is not possible, this evicts nothing and returns the refusal.
     """
     policy, pages = space.policy, space.pages
     lacks_bytes = growth.bytes > 0 and pages.byte_count + growth.bytes > policy.budget_bytes
@@ -77,7 +77,11 @@ def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
 
 
 def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
-    """The state knows only its own use. With several shards, quotas/slices/holder.py adds the rest."""
+    """Returns the refusal for a write that exceeds the shard's slice, or None if eviction can help.
+
+    The state knows only its own usage. With several shards, quotas/slices/holder.py adds the usage of the
+    others.
+    """
     policy, name, used = space.policy, Size._fields[unit], space.used()[unit]
     limit, granted = policy.limit[unit], policy.slice[unit]
     if written > limit:
@@ -115,7 +119,7 @@ def evict_named(space: Keyspace, keys: Iterable[bytes]) -> None:
 
 
 def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
-    """Raises the recency of keys that were read. Takes no revision, because clients see no change."""
+    """Raises the recency of keys that were read. This uses no revision, because clients see no change."""
     pages = space.pages
     for key in keys:
         if space.visits_left <= 0:
@@ -127,10 +131,7 @@ def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
 
 
 def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> int:
-    """Evicts until `growth` fits, or the entry's allowance is used up.
-
-    Returns how many.
-    """
+    """Evicts keys until `growth` fits or the entry's allowance runs out, and returns their number."""
     pages = space.pages
     before = space.evicts_left
     while space.over_budget(*growth) and space.evicts_left > 0 and space.visits_left > 0:

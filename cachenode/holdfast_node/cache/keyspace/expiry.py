@@ -15,17 +15,21 @@ from heapq import heapify, heappop, heappush
 from holdfast_node.cache.keyspace.page import Page
 from holdfast_node.cache.keyspace.record import deadline_of, key_of
 
-# The heap is rebuilt when it has more entries than two for each page and this many.
+# The heap is rebuilt when it exceeds two entries per page by more than this number.
 _STALE_MAX = 1024
 
 
 class Deadlines:
-    """Keys by deadline, in ms of the group's clock. count: of the keys that have one."""
+    """An index of keys by deadline, in milliseconds of the group's clock.
+
+    Attributes:
+        count: The number of keys that have a deadline.
+    """
 
     __slots__ = ("_marks", "_pages", "_starts", "count")
 
     def __init__(self, starts: list[bytes], pages: list[Page]) -> None:
-        """Takes the very lists that `Pages` maintains, while they have no key."""
+        """Keeps references to the lists that `Pages` maintains, which must not hold any key yet."""
         self._starts, self._pages = starts, pages
         self._marks: list[bytes] = []
         self.count = 0
@@ -51,7 +55,10 @@ class Deadlines:
         return earliest is not None and earliest <= stamp_ms
 
     def take(self, stamp_ms: int, keys_max: int) -> Iterator[bytes]:
-        """Yields the keys that are due, by deadline and then by key. Remove each before you take the next."""
+        """Yields the keys that are due, by deadline and then by key.
+
+        The caller must remove each key before it asks for the next.
+        """
         for _ in range(keys_max):
             if not self.has_due(stamp_ms):
                 return

@@ -1,26 +1,27 @@
-"""The latest changes of a shard, kept in order for watchers.
+"""Keeps the latest changes of a shard in order, for watchers.
 
 An event has the records before and after the change. event_log.py stores the events.
 
-A *line* is a sequence of revisions. After a split or move the target continues the revisions of its source,
+A *line* is a sequence of revisions. After a split or move, the target continues the revisions of its source,
 so its own line may have started in an ancestor. A merge ends the lines of its sources and starts a new one.
 The ended lines are kept as closed lines. Each leads into a later line, at the revision at which that line
 started.
 
 The parts of a split count the same revisions, each in its own line. If they are merged again, the group that
-was split is in several closed lines. The revisions of one key always increase, through all lines. So a watch
-at a point of that group gets the later events of all these lines, ordered by revision and still with points
-of that group, and then continues in the own line.
+was split is in several closed lines. The revisions of one key always increase, across all lines. A watch at a
+point of that group therefore gets the later events of all these lines, ordered by revision and still with
+points of that group, and then continues in the shard's own line.
 
-A target inherits the events of all keys of its source. Those of other keys are filtered out in pieces, one
-with each entry: clients would otherwise wait tens of milliseconds for the first write to the new shard.
+A target inherits the events of all keys of its source. The events of keys outside its range are filtered out
+in chunks, one with each entry, because clients would otherwise wait tens of milliseconds for the first write
+to the new shard.
 
 Invariants:
-- The events of a line are ordered by revision. Whole revisions are dropped, oldest first. So a watch that
+- The events of a line are ordered by revision. Whole revisions are dropped, oldest first, so a watch that
   resumes at `oldest_revision` or later misses nothing and never sees half a revision.
 - Readers only ever see events of the shard's own keys.
-- Closed lines are trimmed first. `next` of a closed line always names a later one.
-- A group that is known is in all lines that continue its revisions (but see `_lines_of`).
+- Closed lines are trimmed first. The `next` of a closed line always names a later line.
+- A known group is in all lines that continue its revisions (but see `_lines_of`).
 - Trimming depends only on the log. Nothing is trimmed until all inherited events have been filtered.
 
 The watches themselves are in shard/watch_hub.py.
@@ -51,19 +52,25 @@ TOUCHED = int(EventKind.TOUCHED)
 
 
 class Piece(NamedTuple):
-    """Some events of a line. Only those of `keys` count."""
+    """Consecutive events of a line. Readers must ignore the events outside `keys`."""
 
     events: EventLog
     keys: KeyRange = EVERYWHERE
 
 
 class Inherited:
-    """Oldest first: `kept` was filtered and counts for `kept_bytes`; `rest` is not filtered yet."""
+    """Events inherited from a source shard, which are gradually filtered to the new shard's range.
+
+    Attributes:
+        kept: The older events, which have passed the filter.
+        kept_bytes: The size of `kept`.
+        rest: The newer events, which have not been filtered yet.
+    """
 
     __slots__ = ("_keys", "kept", "kept_bytes", "rest")
 
     def __init__(self, events: EventLog, keys: KeyRange) -> None:
-        """events: owned by this object from now on. keys: the range of the new shard."""
+        """Takes ownership of `events`. `keys` is the range of the new shard."""
         self._keys = keys
         self.rest = events
         self.kept = EventLog()
@@ -80,7 +87,7 @@ class Inherited:
         return count - look
 
     def pieces(self) -> list[Piece]:
-        """The events at this moment."""
+        """Returns copies of the filtered and the unfiltered events."""
         return [Piece(self.kept.copy()), Piece(self.rest.copy(), self._keys)]
 
     def __repr__(self) -> str:
@@ -96,7 +103,12 @@ class CompactedError(LookupError):
 
 
 class Event(NamedTuple):
-    """A change of one key. record: after the change; previous: before it; None: the key does not exist."""
+    """A change of one key.
+
+    Attributes:
+        record: The record after the change, or None if the key was removed.
+        previous: The record before the change, or None if the key did not exist.
+    """
 
     kind: int
     key: bytes
@@ -116,7 +128,7 @@ class Event(NamedTuple):
 
     @property
     def deadline_ms(self) -> int:
-        """When the key expires after the change; 0: never."""
+        """The time at which the key expires after the change, or 0 if it does not expire."""
         if self.record is None:
             return 0
         deadline: int = HEADER.unpack_from(self.record)[2]
@@ -124,7 +136,7 @@ class Event(NamedTuple):
 
 
 def change_of(kind: int, key: bytes, revision: int, record: bytes | None, previous: bytes | None) -> Change:
-    """An event in the form in which the history keeps it."""
+    """Returns an event in the form in which the history stores it."""
     count = EVENT_OVERHEAD_BYTES + len(key)
     if record is not None:
         count += len(record)
@@ -134,17 +146,17 @@ def change_of(kind: int, key: bytes, revision: int, record: bytes | None, previo
 
 
 def event_of(change: Change) -> Event:
-    """An event in the form that watchers receive."""
+    """Converts a stored event to the form that watchers receive."""
     return Event(change[0], change[1], change[2], change[3], change[4])
 
 
 def with_author(change: Change, author: tuple[str, int]) -> Change:
-    """Adds who made a change, and when."""
+    """Returns the change with its author and stamp added."""
     return (*change[:5], change[5] + EVENT_OVERHEAD_BYTES + len(author[0]), author)
 
 
 def author_of(change: Change) -> tuple[str, int]:
-    """Who made a change, and when; ('', 0) if that was not kept."""
+    """Returns the author and the stamp of a change, or ('', 0) if they were not kept."""
     return next(iter(change[6:]), ("", 0))
 
 
@@ -165,9 +177,10 @@ class RemainingEvents(NamedTuple):
 
 
 class ClosedLine:
-    """A line that ended in a merge. The fields are those of snapshot.proto, plus the events and their size.
+    """A line that ended in a merge. It has the fields in snapshot.proto, plus its events and their size.
 
-    inherited: older events that are not filtered yet. They are not counted.
+    Attributes:
+        inherited: Older events that have not been filtered yet. They are not included in the counts.
     """
 
     __slots__ = ("at", "byte_count", "events", "groups", "inherited", "next", "oldest_revision", "revision")
@@ -186,14 +199,15 @@ class ClosedLine:
         self.byte_count = byte_count
 
     def facts(self) -> tuple[tuple[int, ...], int, int, int, int]:
-        """Everything except its events."""
+        """Returns all fields of the line except its events and their size."""
         return self.groups, self.oldest_revision, self.revision, self.next, self.at
 
 
 class History:
     """The events after `oldest_revision`, and the closed lines that lead to them.
 
-    inherited: for the own line, as for a closed one.
+    Attributes:
+        inherited: Older events of the shard's own line that have not been filtered or counted yet.
     """
 
     __slots__ = (
@@ -210,7 +224,7 @@ class History:
         self.byte_count = 0
         # Events up to and including this revision are gone.
         self.oldest_revision = 0
-        # The ancestors that counted revisions of the own line, in increasing order.
+        # The ancestors whose revisions the shard's own line continues, in increasing order.
         self.groups: tuple[int, ...] = ()
         self.closed: list[ClosedLine] = []
         self.closed_events = 0
@@ -223,7 +237,7 @@ class History:
 
     @property
     def event_count(self) -> int:
-        """Events of all lines, without those that are not filtered yet."""
+        """The number of events in all lines, excluding inherited events that are still being filtered."""
         return len(self.events) + self.closed_events
 
     def add(self, event: Change) -> None:
@@ -251,7 +265,7 @@ class History:
         self.byte_count += event[5]
 
     def add_block(self, closed: ClosedLine | None, block: Block) -> None:
-        """Adds the newest events of a closed line, or of the own one."""
+        """Appends a block of events to a closed line, or to the shard's own line if `closed` is None."""
         (closed or self).events.add_block(block)
         self.byte_count += block.counted_bytes
         if closed is not None:
@@ -259,7 +273,7 @@ class History:
             self.closed_events += block.count
 
     def sift(self) -> None:
-        """Filters the next piece of the inherited events. Called once for each entry."""
+        """Filters the next chunk of the inherited events. It is called once for each entry."""
         self.sift_entries -= 1
         left = SIFTED_AN_ENTRY
         for line in self._lines():
@@ -292,7 +306,7 @@ class History:
         yield self
 
     def pieces(self) -> list[list[Piece]]:
-        """The events of all lines at this moment, by line; 0 is the own one. Does not visit the events."""
+        """Returns a copy of each line's events, without visiting them. The shard's own line comes first."""
         return [_pieces(self), *map(_pieces, self.closed)]
 
     def trim(self, events_max: int, bytes_max: int, level: int) -> None:
@@ -307,9 +321,10 @@ class History:
             self._trim(self, left, events_max, bytes_max)
 
     def _trim_side_by_side(self, left: int, events_max: int, bytes_max: int) -> int:
-        """Drops the lowest revisions of all closed lines. Returns the part of `left` that is left over.
+        """Drops the lowest revisions across all closed lines, and returns the unused part of `left`.
 
-        Line by line, one part of a split would lose its latest events while the other keeps much older ones.
+        If the lines were trimmed one by one, one part of a split would lose its latest events while the other
+        kept much older ones.
         """
         firsts = [(line.events.oldest()[0][2], at) for at, line in enumerate(self.closed) if line.events]
         heapify(firsts)
@@ -346,26 +361,26 @@ class History:
         return before - len(events)
 
     def after(self, revision: int) -> Iterator[Event]:
-        """All events of the own line after `revision`, in order. Raises CompactedError if some are gone.
+        """Returns the events of the shard's own line after `revision`, in order.
 
-        Read them before the history changes.
+        The caller must read them before the history changes. Raises CompactedError if some are gone.
         """
         if revision < self.oldest_revision:
             raise CompactedError(self.oldest_revision)
         return _after(self, revision)
 
     def resume(self, group: int, revision: int, own_group: int) -> int | RemainingEvents:
-        """Where a watch continues that has seen everything up to `revision` of this group or an ancestor.
+        """Returns where a watch resumes after `revision` of `group`, which is this group or an ancestor.
 
-        Returns a revision of the own line, or the rest of closed ones. Raises CompactedError if the group is
-        not known here, or if later events are gone.
+        The result is a revision of the shard's own line, or the remaining events of closed lines. Raises
+        CompactedError if the group is not known here, or if later events are gone.
         """
         if group == own_group or group in self.groups:
             return revision
         lines = self._lines_of(group)
         if not lines or not self._has_all_after(lines, revision):
             raise CompactedError(self.oldest_revision)
-        last = lines[-1]  # it leads into the own line
+        last = lines[-1]  # This line leads into the shard's own line.
         if len(lines) == 1:
             return RemainingEvents(
                 last.groups[-1], _after(last, revision), last.revision, (own_group, last.at)
@@ -374,11 +389,11 @@ class History:
         return RemainingEvents(group, events, last.at, (own_group, last.at))
 
     def _lines_of(self, group: int) -> list[ClosedLine]:
-        """The closed lines that may have later events of a group's keys. Empty if it is not known.
+        """Returns the closed lines that may have later events of a group's keys, or [] if it is unknown.
 
-        A merge before REJOINED_LEVEL may have forgotten it in some lines, which a second merge has joined to
-        one that knows it. Nothing records that, so after two merges all lines of later groups count. If one
-        has other keys after all, the watch skips its events.
+        A merge before REJOINED_LEVEL may have forgotten the group in some lines, which a second merge then
+        joined to a line that knows it. Nothing records this, so after two merges all lines of later groups
+        are included. If such a line turns out to have other keys, the watch skips its events.
         """
         known = [line for line in self.closed if group in line.groups]
         if not known or (known[0].groups[-1] == group and not known[0].next):  # a source of the last merge
@@ -387,7 +402,10 @@ class History:
         return later if any(line.next for line in later) else known
 
     def _has_all_after(self, lines: list[ClosedLine], revision: int) -> bool:
-        """Whether these lines and the own one lack no later event, also none of a source that was dropped."""
+        """Returns whether these lines and the shard's own line have every event after `revision`.
+
+        That includes the events of any source line that was dropped.
+        """
         for number, line in enumerate(self.closed, 1):
             starts = [source.at for source in self.closed if source.next == number]
             if line in lines and line.oldest_revision > max(revision, starts[0] if len(starts) > 1 else 0):
@@ -408,7 +426,7 @@ class History:
     # ---- hand-over ------------------------------------------------------------------------------------
 
     def cut(self, start: bytes, end: bytes, source: int, level: int) -> History:
-        """The events of [start, end), for a target that continues the revisions of group `source`.
+        """Returns the history of [start, end), for a target that continues the revisions of `source`.
 
         Events of other keys are filtered out later.
         """
@@ -435,9 +453,9 @@ class History:
 
     @staticmethod
     def joined(parts: Sequence[tuple[History, int, int]], revision: int, level: int) -> History:
-        """A new line that starts at `revision`, for the target of a merge.
+        """Returns the history for the target of a merge, with a new line that starts at `revision`.
 
-        parts: (history, group, last revision) of each source.
+        `parts` has the history, the group and the last revision of each source.
         """
         for history, _, _ in parts:
             history._sift_all()
@@ -457,14 +475,15 @@ class History:
         return whole
 
     def _own_bytes(self) -> int:
-        """The size of the own line's events."""
+        """Returns the size of the events in the shard's own line."""
         return self.byte_count - sum(line.byte_count for line in self.closed)
 
     def _forget(self, level: int) -> None:
-        """Keeps the newest LINEAGE_GROUPS_MAX groups. Group ids only increase along a key's life.
+        """Forgets all but the newest LINEAGE_GROUPS_MAX groups.
 
-        So a group that one source of a merge has forgotten is forgotten in the target too. Before
-        REJOINED_LEVEL that does not hold, because a group that is in two lines is also forgotten.
+        Group IDs only increase over a key's life, so a group that one source of a merge has forgotten is
+        forgotten in the target too. This does not hold before REJOINED_LEVEL, where a group that is in two
+        lines is also forgotten.
         """
         known = sorted([*self.groups, *(group for line in self.closed for group in line.groups)])
         if level >= REJOINED_LEVEL:
@@ -477,8 +496,8 @@ class History:
         self.groups = tuple(group for group in self.groups if group in keep)
         self.byte_count = self._own_bytes()
         lines, self.closed, self.closed_events = self.closed, [], 0
-        # A line is dropped with its last group, or with the line into which it leads. That one is later in
-        # the list.
+        # A line is dropped with its last group, or with the line that it leads into, which is later in the
+        # list.
         kept = [False] * len(lines)
         for at in range(len(lines) - 1, -1, -1):
             line = lines[at]

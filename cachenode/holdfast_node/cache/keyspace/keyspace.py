@@ -56,12 +56,12 @@ class Keyspace:
         self.pages = Pages()
         self.tombstones = Pages()  # see tombstones.py
         self.history = History()
-        # Events since State.take_events was last called; None: there are no watchers.
+        # The events since `State.take_events` was last called, or None if there are no watchers.
         self.new_events: list[Change] | None = None
         # How many keys this entry may still evict, and visit.
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX
-        # For metrics, since this process started. They are not part of the state.
+        # These metrics count from the start of the process. They are not part of the replicated state.
         self.evicted_total = 0
         self.expired_total = 0
 
@@ -71,7 +71,7 @@ class Keyspace:
         return self.pages.deadlines
 
     def live(self, key: bytes) -> bytes | None:
-        """The key's record. A key whose deadline has passed is expired first."""
+        """Returns the key's record, or None if it is absent. A key that is due is expired first."""
         record = self.pages.get(key)
         if record is not None:
             deadline_ms = _deadline_of(record, _DEADLINE_AT)[0]
@@ -81,21 +81,21 @@ class Keyspace:
         return record
 
     def is_due(self, record: bytes) -> bool:
-        """Whether the record's deadline has passed by the state's stamp."""
+        """Returns whether the record's deadline has passed at the state's stamp."""
         deadline_ms: int = _deadline_of(record, _DEADLINE_AT)[0]
         return 0 < deadline_ms <= self.stamp_ms
 
     def change(
         self, kind: int, key: bytes, revision: int, record: bytes | None, previous: bytes | None
     ) -> None:
-        """Sets the record of a key (None: removes the key) and adds the event to the history.
+        """Sets the record of a key, and adds the event to the history.
 
-        previous: the key's present record.
+        If `record` is None, the key is removed. `previous` must be the key's current record.
         """
         self.pages.set(key, record)
         if previous is None and record is not None and self.tombstones.key_count:
             self.tombstones.remove(key)
-        # As `change_of` and `History.add`, which would be two more calls for every write on every replica.
+        # This inlines `change_of` and `History.add`, which saves two calls for every write on every replica.
         size = EVENT_OVERHEAD_BYTES + len(key) + len(record or b"") + len(previous or b"")
         event = kind, key, revision, record, previous, size
         self.history.events.newest.append(event)
@@ -117,7 +117,7 @@ class Keyspace:
         self.evicts_left -= 1
 
     def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
-        """Whether the keys, and so much more, exceed the budget or the slice of a limit on keys."""
+        """Returns whether the usage plus this growth exceeds the budget or the slice of the key limit."""
         pages, policy = self.pages, self.policy
         return pages.byte_count + more_bytes > policy.budget_bytes or (
             policy.limit.keys > 0 and pages.key_count + more_keys > policy.slice.keys
@@ -127,6 +127,6 @@ class Keyspace:
         return Size(self.pages.byte_count, self.pages.key_count)
 
     def granted(self) -> Size:
-        """The slice of each limit; without a limit, the usage."""
+        """Returns the shard's slice of each limit, or its usage where there is no limit."""
         parts = zip(self.policy.limit, self.policy.slice, self.used(), strict=True)
         return Size(*(granted if limit else used for limit, granted, used in parts))

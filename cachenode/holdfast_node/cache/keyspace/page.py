@@ -43,7 +43,7 @@ _slot_at: Final = _SLOT.unpack_from
 _pack_slot: Final = _SLOT.pack
 _DEADLINE: Final = slice(-len(NO_DEADLINE), None)
 _TAGS: Final = [bytes([tag]) for tag in range(256)]
-# By the number of slots to read:
+# These unpackers are indexed by the number of slots to read.
 _body_sizes: Final = [struct.Struct("<" + f"H{_WIDTH - 2}x" * n).unpack_from for n in range(_SLOTS_MAX)]
 _deadlines: Final = [struct.Struct("<" + f"{_WIDTH - 8}xQ" * n).unpack_from for n in range(_SLOTS_MAX)]
 
@@ -53,17 +53,18 @@ Cell = tuple[bytes, int, bytes, bytes]
 """A key as its page stores it: the key, the form, the header, and the stored value."""
 
 Found = tuple[int, int, int, int, bytes]
-"""Where a page has a key: its index, the start and end of its body, its form and its header."""
+"""The location of a key in a page: its index, its body's start and end, its form and its header."""
 
 
 class Page(Struct, frozen=True, gc=False, eq=False):
-    """See the module docstring.
+    """An immutable group of neighbouring keys with their records.
 
     Attributes:
-        counted_bytes: what its keys count for against a budget.
-        due: the earliest mark of its keys; empty if none has a deadline.
-        outside: never changed.
-        shift_ms: to be added to the stored deadlines, so that a merge need not visit them. `due` includes it.
+        counted_bytes: The size of the keys as it counts against a budget.
+        due: The earliest mark of the keys, or empty if no key has a deadline.
+        outside: The records that are too large for `data`, by key. The dict is never modified.
+        shift_ms: An offset to add to the stored deadlines, so that a merge need not visit them. `due` already
+            includes it.
     """
 
     data: bytes = b""
@@ -126,7 +127,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         return header + self.dictionary.decompress(stored[HEADER_BYTES:] if form & OUTSIDE else stored)
 
     def cells(self) -> list[Cell]:
-        """Returns all keys in order. It decompresses nothing."""
+        """Returns the cells of all keys in order, without decompressing their values."""
         data, outside, found = self.data, self.outside or {}, []
         end = (1 + _WIDTH) * self.key_count
         for size, key_size, form, header in _SLOT.iter_unpack(data[self.key_count : end]):
@@ -143,7 +144,10 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         return [(cell[0], self.record_of(cell)) for cell in self.cells()]
 
     def with_record(self, key: bytes, found: Found | None, record: bytes | None) -> Page:
-        """Returns the page in which the key has this record, or is absent. found: as `find` returns it."""
+        """Returns a copy of the page in which the key has this record, or is absent if the record is None.
+
+        `found` must be the result of `find` for the key.
+        """
         if self.shift_ms:
             unshifted = page_of(self.cells(), self.dictionary)
             return unshifted.with_record(key, unshifted.find(key), record)
@@ -151,7 +155,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         count = new_count = self.key_count
         counted_bytes, deadline_count = self.counted_bytes, self.deadline_count
 
-        # The old record no longer counts.
+        # Subtract the old record from the counts.
         if found is None:
             index = after = count
             start = end = len(data)
@@ -168,7 +172,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
             deadline_count -= header[_DEADLINE] != NO_DEADLINE
             was_first_due = bool(due) and key_of(due) == key
 
-        # The new one counts, and has an item for each column.
+        # Count the new record, and build its item for each column.
         tag = slot = body = b""
         if record is not None:
             _, form, header, stored = cell_of(key, record, self.dictionary)
@@ -185,7 +189,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
                 if not due or mark < due:
                     due = mark
 
-        view = memoryview(data)  # slices of bytes would each need an allocation as large as they are
+        view = memoryview(data)  # A view avoids the allocation that each slice of bytes would need.
         before_slot = view[after : count + _WIDTH * index]
         before_body = view[count + _WIDTH * after : start]
         data = b"".join((data[:index], tag, before_slot, slot, before_body, body, view[end:]))
@@ -195,7 +199,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
 
 
 def cell_of(key: bytes, record: bytes, dictionary: Dictionary | None) -> Cell:
-    """Compresses the record's value if that pays."""
+    """Returns the cell for a record, with its value compressed if that saves enough space."""
     header, size = record[:HEADER_BYTES], len(record) - HEADER_BYTES
     if dictionary is not None and _COMPRESSED_MIN <= size <= _COMPRESSED_MAX:
         stored = dictionary.compress(record[HEADER_BYTES:])
@@ -238,7 +242,7 @@ def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
 
 
 def _first_mark(data: bytes, count: int) -> bytes:
-    """At least one key must have a deadline."""
+    """Returns the earliest mark in a page's data. At least one key must have a deadline."""
     deadlines, sizes = _deadlines[count](data, count), _body_sizes[count](data, count)
     earliest, index, marks = min(filter(None, deadlines)), -1, []
     for _ in range(deadlines.count(earliest)):

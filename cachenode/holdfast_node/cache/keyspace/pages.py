@@ -23,12 +23,15 @@ from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 
 PAGE_KEYS_MAX = 48
 PAGE_BYTES_MAX = 8 << 10
-"""Each write copies its page."""
+"""The size at which a page is split. It is small because each write copies its page."""
 PAGE_COUNTED_BYTES_MAX = 128 << 10
-"""Unless it has only one key. A page must fit a chunk of a snapshot, and be read in one step."""
+"""The largest accounted size of a page with more than one key.
+
+A page must fit into a snapshot chunk, and be read in one step.
+"""
 _HALVED_PAGES_MIN = 64
 _SAMPLED_PAGES_MAX = 256
-"""For the figures that a leader keeps reporting for each of its shards."""
+"""The most pages to sample for the stats that a leader regularly reports for each of its shards."""
 _EMPTY = Page()
 
 
@@ -36,11 +39,11 @@ class Pages:
     """All keys of a shard, in order.
 
     Attributes:
-        byte_count: as counted against a budget.
-        stored_bytes: the size of the pages and their starts, after compression.
-        replaced_bytes: the size of all pages that were ever replaced. An image may still hold them.
-        compressed_count: the number of pages that have a dictionary.
-        outside_count: the number of values that are stored outside their pages.
+        byte_count: The size of the keys as it counts against a budget.
+        stored_bytes: The size of the pages and their starts, after compression.
+        replaced_bytes: The size of all pages that were ever replaced. An image may still hold them.
+        compressed_count: The number of pages that have a dictionary.
+        outside_count: The number of values that are stored outside their pages.
     """
 
     __slots__ = (
@@ -53,7 +56,8 @@ class Pages:
         self.key_count = self.byte_count = self.stored_bytes = self.replaced_bytes = 0
         self.compressed_count = self.outside_count = 0
         self.deadlines = Deadlines(self._starts, self._pages)
-        # The last lookup, until any page changes. Nearly every write follows a read of its key.
+        # The last lookup is cached until any page changes, because nearly every write follows a read of its
+        # key.
         self._key: bytes | None = None
         self._at = 0
         self._found: Found | None = None
@@ -103,12 +107,12 @@ class Pages:
         return [cell[0] for cell in islice(cells, count)]
 
     def first_items(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], list[bytes]]:
-        """Returns the first keys of `items`, and their records."""
+        """Returns the first `count` keys of [start, end), and their records."""
         found = list(islice(self.items(start, end), count))
         return [key for key, _ in found], [record for _, record in found]
 
     def keys_from(self, start: bytes) -> list[bytes]:
-        """Returns some of the next keys at or after `start`, in order. Empty: there are none."""
+        """Returns some of the keys from `start` on, in order. The list is empty only if there are none."""
         for at in self._overlapping(start, b""):
             if cells := _within(self._pages[at], start, b""):
                 return [cell[0] for cell in cells]
@@ -122,18 +126,18 @@ class Pages:
         return sum([self._pages[at].key_count for at in self._overlapping(start, end)])
 
     def count_about(self, start: bytes, end: bytes) -> int:
-        """As `count_at_most`, but a large range is estimated from a sample."""
+        """Returns roughly the number of keys in [start, end). A large range is estimated from a sample."""
         span = self._overlapping(start, end)
         sampled = span[:: len(span) // _SAMPLED_PAGES_MAX + 1]
         return sum([self._pages[at].key_count for at in sampled]) * len(span) // max(1, len(sampled))
 
     def middle(self, start: bytes, end: bytes) -> bytes:
-        """Returns a place that about halves the range. Empty: the range has few keys."""
+        """Returns a place that roughly halves the range, or b'' if the range has few keys."""
         inner = self._overlapping(start, end)[1:]
         return self._starts[inner[len(inner) // 2]] if len(inner) >= _HALVED_PAGES_MIN else b""
 
     def middle_key(self) -> bytes | None:
-        """Returns a key that about halves the bytes. None: there are fewer than two keys."""
+        """Returns a key that roughly halves the bytes, or None if there are fewer than two keys."""
         if len(self._pages) == 1:
             return self.keys_from(b"")[self.key_count // 2] if self.key_count > 1 else None
         step = len(self._pages) // _SAMPLED_PAGES_MAX + 1
@@ -141,7 +145,7 @@ class Pages:
         return self._starts[step * min(bisect_left(ends, ends[-1] // 2) + 1, len(ends) - 1)]
 
     def sample(self, page_count: int, size_bytes: int) -> Iterator[tuple[bytes, int]]:
-        """Yields values of about so many pages of this moment, evenly spread, each with its stored size."""
+        """Yields values from about `page_count` evenly spread pages, each with its stored size."""
         for page in self._pages[:: max(1, len(self._pages) // page_count)]:
             room = size_bytes // page_count
             for cell in page.cells():
@@ -154,7 +158,7 @@ class Pages:
         return self._pages[0].dictionary
 
     def image(self) -> tuple[list[bytes], list[Page]]:
-        """Returns the starts and the pages of this moment."""
+        """Returns copies of the lists of starts and pages, which later writes do not affect."""
         return self._starts.copy(), self._pages.copy()
 
     # ---- writes ----
@@ -188,7 +192,7 @@ class Pages:
         return before - self.key_count
 
     def recompress(self, start: bytes, dictionary: Dictionary | None) -> bytes | None:
-        """Gives the page at this place the dictionary. Returns where the next one starts, if there is one."""
+        """Recompresses the page at `start` with the dictionary, and returns the next page's start, if any."""
         at = bisect_right(self._starts, start) - 1
         following = self._starts[at + 1] if at + 1 < len(self._starts) else None
         if self._pages[at].key_count and self._pages[at].dictionary is not dictionary:
@@ -197,7 +201,7 @@ class Pages:
         return following
 
     def _put(self, at: int, page: Page) -> Page:
-        """Keeps the counts right, and returns the page that was there."""
+        """Stores a page at an index, updates the counts, and returns the page that it replaces."""
         old, self._pages[at] = self._pages[at], page
         self._key = None
         self.stored_bytes += len(page.data) - len(old.data)
@@ -226,14 +230,14 @@ class Pages:
         self._replace(at, page)
 
     def _delete(self, at: int) -> Page:
-        """The page before it takes over its range. The range of the first page goes to the second."""
+        """Removes and returns a page. Its range goes to the previous page, or to the next if it was first."""
         page = self._put(at, _EMPTY)
         del self._pages[at]
         self.stored_bytes -= len(self._starts.pop(max(at, 1)))
         return page
 
     def _replace(self, at: int, page: Page) -> None:
-        """Also splits a page that is too large, and joins a small one with the next."""
+        """Replaces a page, and then splits it if it is too large or joins it with the next if it is small."""
         old = self._put(at, page)
         if (
             page.key_count > PAGE_KEYS_MAX
@@ -253,7 +257,7 @@ class Pages:
     def _join(self, at: int) -> None:
         pages, page = self._pages, self._pages[at]
         if not self.key_count:
-            self._put(0, _EMPTY)  # without a dictionary, which has pieces of the values
+            self._put(0, _EMPTY)  # This drops the dictionary, which contains fragments of the values.
         elif not page.key_count:
             self._delete(at)
         elif at + 1 < len(pages) and _fill_half_a_page(page, pages[at + 1]):
@@ -263,7 +267,7 @@ class Pages:
     # ---- building a new state ----
 
     def append(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Adds keys behind the present ones. Raises ValueError if they are not in order."""
+        """Adds keys after the existing ones. Raises ValueError if they are not in order."""
         if not keys or len(keys) != len(records):
             raise ValueError("keys and records do not pair")
         if any(a >= b for a, b in pairwise(keys)):
@@ -273,7 +277,7 @@ class Pages:
         self.extend(keys[::step], [page_of(cells[at : at + step], None) for at in range(0, len(cells), step)])
 
     def extend(self, starts: Sequence[bytes], pages: Sequence[Page]) -> None:
-        """Adds pages behind the present ones. Raises ValueError if their first key does not come later."""
+        """Adds pages after the existing ones. Raises ValueError if their first key is out of order."""
         is_first = True
         for start, page in zip(starts, pages, strict=True):
             if not page.key_count:
@@ -318,7 +322,7 @@ class Pages:
 
 
 def _fill_half_a_page(one: Page, other: Page) -> bool:
-    """Whether the two together fill no more than that."""
+    """Returns whether the two pages together fill at most half a page."""
     key_count, size_bytes = one.key_count + other.key_count, len(one.data) + len(other.data)
     return (
         key_count <= PAGE_KEYS_MAX // 2

@@ -9,7 +9,8 @@ import struct
 
 from holdfast_node.limits import KEY_OVERHEAD_BYTES
 
-# u8 recency, u64 revision, u64 deadline (ms, 0: none); the value follows. As in snapshot.proto.
+# The header has a u8 recency, a u64 revision and a u64 deadline in ms, which is 0 if the key does not expire.
+# The value follows. snapshot.proto uses the same format.
 HEADER = struct.Struct("<BQQ")
 HEADER_BYTES = HEADER.size
 # Added to the lengths of key and record when bytes are counted. len(record) already includes the header.
@@ -19,12 +20,11 @@ NO_DEADLINE = bytes(8)
 
 
 def pack_record(recency: int, revision: int, deadline_ms: int, value: bytes) -> bytes:
-    """A record's bytes."""
     return HEADER.pack(recency, revision, deadline_ms) + value
 
 
 def counted_bytes(key: bytes, record: bytes) -> int:
-    """What a key counts for against its budget: len(key) + len(value) + 64."""
+    """Returns the size of a key against its budget: len(key) + len(value) + 64."""
     return len(key) + len(record) + RECORD_OVERHEAD
 
 
@@ -43,15 +43,16 @@ def renumbered(record: bytes, revision: int) -> bytes:
 
 
 def mark_of(key: bytes, record: bytes) -> bytes:
-    """The mark of a key with a deadline. The reversed bytes of the deadline are big-endian, so they sort."""
+    """Returns the mark of a key with a deadline.
+
+    The deadline is reversed to big-endian, so that marks sort by it.
+    """
     return record[16:8:-1] + key
 
 
 def key_of(mark: bytes) -> bytes:
-    """The key in a mark."""
     return mark[8:]
 
 
 def deadline_of(mark: bytes) -> int:
-    """The deadline in a mark."""
     return int.from_bytes(mark[:8])

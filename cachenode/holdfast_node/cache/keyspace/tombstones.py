@@ -16,7 +16,10 @@ from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER
 
 DROPPED_MAX: Final = 16
-"""For each new tombstone. After a merge, the excess goes in several steps."""
+"""The most tombstones that one new tombstone displaces.
+
+The excess after a merge is therefore dropped in several steps.
+"""
 
 
 def add(tombstones: Pages, key: bytes, stamp_ms: int) -> None:

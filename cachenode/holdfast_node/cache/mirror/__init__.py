@@ -1,1 +1,1 @@
-"""What a shard keeps and does as a part of a mirror."""
+"""The state and the operations of a shard that takes part in a mirror."""

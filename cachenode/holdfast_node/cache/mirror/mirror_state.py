@@ -1,4 +1,4 @@
-"""What a shard knows about the other side of a mirror: how far each range has come, and when it last heard.
+"""Tracks how far each range of a mirror has been copied, and when a source last heard from its mirror.
 
 Invariants:
 - The ranges are disjoint and in order. A place that is in none has not been copied.
@@ -26,16 +26,16 @@ from holdfast_node.limits import AGE_MS_MAX
 
 _START: Final = attrgetter("span.start")
 Served = tuple[Level, int | None] | HoldfastError | None
-"""The level and age of a read, or why it is refused. None: the shard is a primary."""
+"""The level and age of a read, the error that refuses it, or None if the shard is a primary."""
 
 
 class Progress(NamedTuple):
-    """How far the pages of a range have come.
+    """The progress of mirroring one range.
 
     Attributes:
-        revision: the source's. A page of an earlier one must not change these keys.
-        complete_ms: the range has all changes before this time of the source's clock.
-        asked_ms: a time of our own clock that was not later than `complete_ms`.
+        revision: The source's revision. A page with an earlier revision must not change these keys.
+        complete_ms: A time on the source's clock. The range has all changes that were made before it.
+        asked_ms: A time on this cluster's clock that was no later than `complete_ms`.
     """
 
     revision: int
@@ -44,7 +44,7 @@ class Progress(NamedTuple):
 
 
 class CopiedRange(NamedTuple):
-    """A range whose pages have all come equally far."""
+    """A range in which all keys have the same progress."""
 
     span: KeyRange
     progress: Progress
@@ -52,9 +52,14 @@ class CopiedRange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MirrorState:
-    """ranges: of a mirror. renewed_ms: of a source, when its lease on writes was last renewed.
+    """The mirroring state of one shard.
 
-    The others are as in holdfast.v1.MirrorRange. They are not in the repr, from which digests are made.
+    `promoted_revision` and `has_unstored_removals` are described in holdfast.v1.MirrorRange. They are left
+    out of the repr, because digests are computed from it.
+
+    Attributes:
+        ranges: On a mirror, the ranges that have been copied.
+        renewed_ms: On a source, the time at which its lease on writes was last renewed.
     """
 
     ranges: tuple[CopiedRange, ...] = ()
@@ -72,7 +77,7 @@ class MirrorState:
         return slice(low, bisect_left(self.ranges, span.end, key=_START) if span.end else len(self.ranges))
 
     def parts(self, span: KeyRange) -> list[tuple[KeyRange, Progress | None]]:
-        """The pieces that make up a range which is not empty, in order. None: it has not been copied."""
+        """Splits a non-empty range into ordered parts, each with its progress, or None if not copied."""
         found: list[tuple[KeyRange, Progress | None]] = []
         at = span.start
         for whole, progress in self.ranges[self._overlapping(span)]:
@@ -86,7 +91,10 @@ class MirrorState:
         return found
 
     def least(self, span: KeyRange) -> Progress | None:
-        """What holds for all of a range; None: a part has not been copied. Every read asks for it."""
+        """Returns the least progress within a range, or None if a part of it has not been copied.
+
+        The result is cached, because every read needs it.
+        """
         if span not in self._least:
             known = [progress for _, progress in self.parts(span)]
             self._least.clear()
@@ -94,7 +102,7 @@ class MirrorState:
         return self._least[span]
 
     def advanced(self, span: KeyRange, page: Progress) -> MirrorState:
-        """The state after a page of this range."""
+        """Returns the state after a page of this range has been applied."""
         at = self._overlapping(span)
         touched = self.ranges[at]
         new = [
@@ -107,19 +115,19 @@ class MirrorState:
         return replace(self, ranges=(*self.ranges[: at.start], *_united(new), *self.ranges[at.stop :]))
 
     def under(self, mirror: Mirror, before: Mirror, stamp_ms: int) -> MirrorState:
-        """The state after the namespace's part in a mirror has changed."""
+        """Returns the state after the namespace's mirror setting has changed from `before` to `mirror`."""
         if mirror.role == Role.LEASED:
             return self if before.role == Role.LEASED else MirrorState(renewed_ms=stamp_ms)
         return self if mirror.consumer_id and mirror.source == before.source else NO_MIRROR_STATE
 
     def cut(self, span: KeyRange) -> MirrorState:
-        """The state of a shard that continues with this range."""
+        """Returns the state for a shard that takes over this range."""
         inside = self.ranges[self._overlapping(span)]
         return replace(self, ranges=tuple(each._replace(span=each.span.intersect(span)) for each in inside))
 
     @staticmethod
     def joined(states: Sequence[MirrorState]) -> MirrorState:
-        """The state of a merge's target, from those of its sources in key order."""
+        """Returns the state for a merge's target, given the states of its sources in key order."""
         ranges = tuple(each for state in states for each in state.ranges)
         promoted = [state.promoted_revision for state in states]
         return MirrorState(
@@ -134,14 +142,14 @@ NO_MIRROR_STATE: Final = MirrorState()
 
 
 class MirroredKeyspace(Keyspace):
-    """A keyspace with its namespace's part in a mirror. content.py makes the objects."""
+    """A keyspace with its mirroring state. content.py creates the instances."""
 
     mirrored: MirrorState
     is_read_only: bool
-    """Another cluster takes the writes, or may do so, at the stamp of this entry."""
+    """Whether writes are refused at this entry's stamp, because another cluster may be accepting them."""
 
     def refuses_writes_at(self, stamp_ms: int) -> bool:
-        """Whether the namespace's part in a mirror forbids writes."""
+        """Returns whether the namespace's mirror role forbids writes at this stamp."""
         mirror = self.policy.mirror
         if mirror.role == Role.LEASED:
             return stamp_ms >= self.mirrored.renewed_ms + mirror.silence_ms
@@ -149,7 +157,10 @@ class MirroredKeyspace(Keyspace):
 
 
 def served_as(space: MirroredKeyspace, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> Served:
-    """How old the keys of a read may be. span: of the shard. bound_ms: of the read; 0: it has none."""
+    """Returns the level and age with which a read is served, its error, or None on a primary.
+
+    `span` is the shard's range, and `bound_ms` is the read's staleness bound, or 0 if it has none.
+    """
     mirror = space.policy.mirror
     if not mirror.is_copy:
         if not space.refuses_writes_at(now_ms):
@@ -171,7 +182,7 @@ def _lagging(message: str) -> HoldfastError:
 
 
 def _united(ranges: Iterable[CopiedRange]) -> list[CopiedRange]:
-    """Joins those of the adjacent ranges that have the same progress."""
+    """Merges adjacent ranges that have the same progress."""
     united: list[CopiedRange] = []
     for each in ranges:
         if united and united[-1].progress == each.progress:

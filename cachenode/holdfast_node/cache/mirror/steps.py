@@ -34,9 +34,12 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.feature_levels import PROMOTED_REVISION_LEVEL
 
 CLOCK_SKEW_MS_MAX: Final = 5000
-"""By which a page's `asked_ms` may be ahead of this shard's clock. It may be from another shard's."""
+"""The most by which a page's `asked_ms` may be ahead of this shard's clock.
+
+The time may come from another shard's clock.
+"""
 PARTS_MAX: Final = 256
-"""A shard that has had more separate pages does not name their revisions."""
+"""The most separately copied ranges whose revisions a shard reports. With more, it reports none."""
 _DISAGREES: Final = OpResult(
     int(Reason.BUSY), message="the shard has other settings for the mirror than this node", retry_after_ms=20
 )
@@ -50,11 +53,11 @@ _KEY: Final = attrgetter("key")
 # The kind of the event, the key, its new record and its old one.
 _Difference = tuple[int, bytes, bytes | None, bytes | None]
 NUMBER_MAX: Final = 2**62
-"""Of revisions and times, so that they can still grow."""
+"""The largest revision or time that a step may carry, chosen so that they can still grow."""
 
 
 def decode_step(step: pb.MirrorStep, span: KeyRange, units: Units | None) -> MirrorStep:
-    """Raises DecodeError, whose fields are named as in MirrorsApplyRequest."""
+    """Validates and decodes a mirror step. A DecodeError names the field as MirrorsApplyRequest does."""
     if span.is_empty():
         raise DecodeError("page.places", "must start before its end")
     if step.action not in pb.MirrorStep.Action.values():
@@ -104,7 +107,10 @@ def write(space: MirroredKeyspace, op: Op) -> OpResult:
 
 
 def note_removals(space: MirroredKeyspace, op: Op) -> None:
-    """For a write to a promoted mirror. A later job must know that it has missed a removal."""
+    """Records if a write to a promoted mirror removes a key that no consumer stores.
+
+    A later job must know that it has missed a removal.
+    """
     storing = [each for each in space.policy.consumers if each.stores]
     for step in (*op.txn.then, *op.txn.otherwise) if op.txn else (op,):
         if step.meaning == REMOVAL and not any(each.wants(step.key) for each in storing):
@@ -127,13 +133,16 @@ def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResu
 
 
 def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[bytes], bytes]:
-    """As many keys as one step may visit, and the key after them; b'': there is none."""
+    """Returns as many keys as one step may visit, and the next key, or b'' if there is none."""
     held = space.pages.first_keys(*span, limits.DELETE_VISITS_MAX + 1)
     return held, held.pop() if len(held) > limits.DELETE_VISITS_MAX else b""
 
 
 def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
-    """Makes no events: the history starts again when the promotion ends."""
+    """Raises the revisions of the shard and its keys, and returns where the next step starts.
+
+    This creates no events, because the history restarts when the promotion ends.
+    """
     # A source that is reopened keeps the revisions of its keys: its queues and watches continue.
     held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
     for key in held:
@@ -196,7 +205,7 @@ def _refusal(space: MirroredKeyspace, span: KeyRange, step: MirrorStep) -> OpRes
 def _differences(
     space: MirroredKeyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
 ) -> list[_Difference]:
-    """What the changes would do, in those parts of the range that have had no later page."""
+    """Returns what the changes would do to the parts of the range that have had no later page."""
     found: list[_Difference] = []
     for part, progress in space.mirrored.parts(span):
         if progress is not None and progress.revision > revision:
@@ -233,7 +242,7 @@ def _store(space: MirroredKeyspace, differences: list[_Difference]) -> OpResult 
 def _list(
     space: MirroredKeyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
 ) -> list[tuple[int, bytes, bytes]]:
-    """Adds the records to the result, by their places, until it is full. Returns those that it has."""
+    """Adds the records to the result, by their places, until it is full. Returns the added records."""
     room = limits.SCAN_BYTES_MAX
     for count, (kind, key, record) in enumerate(replaced):
         if room <= 0:

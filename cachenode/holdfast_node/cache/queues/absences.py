@@ -1,4 +1,4 @@
-"""Keeps a condition from taking a key that is not cached for a row that does not exist.
+"""Prevents a condition from mistaking a key that is not cached for a row that does not exist.
 
 A put that requires its key to be absent is marked as an insert, and the database decides. Where no mark can
 carry the condition to the database, the write is refused.
@@ -32,7 +32,7 @@ _UNKNOWN: Final = OpResult(
 
 
 def may_concern(space: QueuedKeyspace, op: Op) -> bool:
-    """A quick test for a write of one key."""
+    """Returns whether a single-key write may need this module's checks. The test is cheap."""
     if op.if_revision > 0:
         return not op.ends_with_revision and any(
             queue.marks.get(op.key) or queue.refused.get(op.key) for queue in space.storing(op.key)
@@ -41,7 +41,7 @@ def may_concern(space: QueuedKeyspace, op: Op) -> bool:
 
 
 def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count] | OpResult:
-    """The marks of a write, or its refusal. steps: those that it will take."""
+    """Returns the marks that a write needs, or its refusal. `steps` are the steps it will execute."""
     stored = [step for step in steps if _is_for_database(step) and space.storing(step.key)]
     if not stored:
         return []
@@ -56,10 +56,13 @@ def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count]
 
 
 def _insert(queue: ChangeQueue, key: bytes, own: list[Op]) -> list[Count] | OpResult:
-    """own: the steps that write the key."""
+    """Returns the marks, or the refusal, for a write that assumes that the key is absent.
+
+    `own` holds the steps that write the key.
+    """
     change = queue.change_of(key)
     if change and change.refusal and not change.refusal.startswith(NOT_YET):
-        change = None  # it says nothing about the row
+        change = None  # A refused change says nothing about the row.
     if (change and change.value is None) or key.startswith(DELETED_PREFIX, queue.consumer.hash_bytes):
         return []  # there is no row
     if not own or any(step.meaning == REMOVAL for step in own):
@@ -73,7 +76,10 @@ def _insert(queue: ChangeQueue, key: bytes, own: list[Op]) -> list[Count] | OpRe
 
 
 def _inherited(space: QueuedKeyspace, op: Op, stored: list[Op]) -> list[Count]:
-    """A compare-and-set builds on the value that it replaces, so it keeps the mark of an insert or count."""
+    """Returns the insert and count marks that a compare-and-set inherits.
+
+    It keeps them because it builds on the value that it replaces.
+    """
     compared = {each.key for each in op.txn.compares if each.revision > 0} if op.txn else set()
     removed = {step.key for step in stored if step.meaning == REMOVAL}
     return [
@@ -87,9 +93,9 @@ def _inherited(space: QueuedKeyspace, op: Op, stored: list[Op]) -> list[Count]:
 
 
 def _is_recount(op: Op) -> bool:
-    """Whether it is the transaction by which a worker of 0.5.0 adds the number of a row to a count.
+    """Returns whether this is the transaction with which a 0.5.0 worker adds a row's number to a count.
 
-    If the mark outlived it, that worker would add the number again and again.
+    If the mark outlived this transaction, the worker would add the number again and again.
     """
     txn = op.txn
     return (
@@ -101,7 +107,7 @@ def _is_recount(op: Op) -> bool:
 
 
 def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[bytes]:
-    """The keys whose absence lets the steps run."""
+    """Returns the keys whose absence allows the steps to run."""
     keys, written = [], set[bytes]()
     for step in filter(_is_for_database, steps):
         if _needs_absence(step) and step.key not in written:
@@ -115,7 +121,11 @@ def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> l
 
 
 def _needs_absence(step: Op) -> bool:
-    """The delete of a device is about its row, whatever that holds. Only the document must be absent."""
+    """Returns whether the step requires its key's row to be absent.
+
+    The delete of a device does not: it applies to the row whatever that holds, and only the document must be
+    absent.
+    """
     return (step.presence == ABSENT or step.if_revision == 0) and not step.leaves_tombstone
 
 

@@ -1,20 +1,21 @@
 """The changes that a shard keeps for one consumer, until the consumer confirms them.
 
-A queue has the latest change of each key, as a record in pages of its own. So it is frozen, cut and joined
-as the keys are. A written key shares its record with the keyspace. Other records have their kind where the
-recency is.
+A queue stores the latest change of each key as a record in pages of its own, so it can be frozen, cut and
+joined like the keys. A written key has the same record as in the keyspace. Other records store their kind in
+place of the recency.
 
-A queue also knows which ranges the consumer has copied. A page of any other range has all keys that exist
-there. So the first copy needs no second mechanism, and no change can fall between it and the queue.
+A queue also knows which ranges the consumer has copied. A page of any other range contains all keys that
+exist there. The initial copy therefore needs no second mechanism, and no change can fall between the copy and
+the queue.
 
-A change that the consumer has refused is set aside, in further pages. It takes a revision of its own
-there, so no earlier page can confirm it.
+A change that the consumer has refused is set aside in separate pages. It gets a new revision there, so that
+no earlier page can confirm it.
 
 Invariants:
 - A key is at most one of these: queued, set aside, discarded. Only queued keys are in `marks`.
 - A queued record has the revision of its change, and only a later change replaces it.
-- A page has every queued change of its range. So a range and the shard's revision name exactly what the
-  consumer has seen, also after splits and merges: revisions only grow.
+- A page has every queued change of its range, so a range and the shard's revision identify exactly what the
+  consumer has seen. This also holds after splits and merges, because revisions only grow.
 
 See docs/design/change-queues.md.
 """
@@ -50,29 +51,36 @@ from holdfast_node.feature_levels import MARKS_LEVEL, UNCACHED_ROWS_LEVEL
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
 _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
-# After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
-# the length of the reason. Then the reason and the value follow. With these bits, marks come before them.
+# In a record that is set aside, the header is followed by the revision of the change, whether it came from a
+# copy, and the length of the reason. Then come the reason and the value. If these bits are set, marks precede
+# the reason.
 _MARKED, _MARKED_LATER = 0x20, 0x10
 _ASIDE: Final = struct.Struct("<Q?H")
-_new = tuple.__new__  # a third of the time of the constructor
+_new = tuple.__new__  # This takes a third of the constructor's time.
 COPIED_RANGES_MAX: Final = 1024
-"""Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
+"""The most copied ranges that a queue tracks.
+
+Beyond this, a copy that touches no copied range is not recorded. A consumer that copies in order needs only
+one range.
+"""
 DISCARDED_KEYS_MAX: Final = 10_000
 _PASSED_PAGES_MAX: Final = 16
 EARLY_EVENTS_MAX: Final = 10_000
-"""A new queue looks so far back in the history, for the writes that it has missed."""
+"""The number of recent events that a new queue searches for writes that it has missed."""
 
 
 class QueueAge(NamedTuple):
-    """Bounds the age of the oldest change in a queue, without a time in each record. Times are stamps.
+    """An upper bound on the age of a queue's oldest change, which needs no time in each record.
 
-    It follows the confirmations of a consumer through the places. Once they have passed all queued keys, no
-    change from before that round is left. A key that is rewritten all the time stays old until confirmed.
+    It follows a consumer's confirmations through the places. Once they have passed all queued keys, no change
+    from before that round is left. A key that is rewritten constantly stays old until it is confirmed. All
+    times are stamps.
 
     Attributes:
-        since_ms: no queued change is older.
-        round_ms, round_revision: when the present round began.
-        reached: before this place, all changes from before the round are confirmed.
+        since_ms: A time that no queued change precedes.
+        round_ms: The time at which the current round began.
+        round_revision: The revision at which the current round began.
+        reached: The place before which all changes from before the round are confirmed.
     """
 
     since_ms: int = 0
@@ -81,7 +89,10 @@ class QueueAge(NamedTuple):
     reached: bytes = b""
 
     def after(self, records: Pages, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
-        """The age after a page was confirmed. records: those left. now: the shard's stamp and revision."""
+        """Returns the age after a page has been confirmed.
+
+        `records` holds the remaining changes, and `now` is the shard's stamp and revision.
+        """
         waiting = records.first_key(self.reached)
         if waiting is not None and waiting in span and page_revision >= self.round_revision:
             waiting = records.first_key(span.end) if span.end else None
@@ -89,28 +100,29 @@ class QueueAge(NamedTuple):
 
 
 class PageLimit(NamedTuple):
-    """A page ends with so many changes, or with the one that reaches this size in bytes."""
+    """The limits of a page. It ends after `changes` changes, or with the one that reaches `size` bytes."""
 
     changes: int
     size: int
 
 
 class ChangeQueue:
-    """See the module docstring.
+    """One consumer's unconfirmed changes in one shard.
 
     Attributes:
-        bytes_max: the consumer's, or less while a node lacks memory.
-        copied: disjoint, in order, and not adjacent.
-        copy_revision: where the present copy began. An earlier page was not part of it.
-        first_revision: the queue may lack the changes up to it.
-        later_firsts: after a merge, the ranges in which it began at a higher revision.
-        replaced_revision: when a change last replaced one that was set aside. An earlier page may have
-            skipped a key that is queued now.
-        discarded: the keys whose last change was given up. They do not count for `bytes_max`.
-        forgotten_revision: writes up to it may be missing from `discarded`, which was emptied for its size.
-        confirmations: how many this object has applied. Not part of the state.
-        early: the keys that were written shortly before it began and not since, with the revisions. Not part
-            of the state: a replica that lacks it knows only the keys that are still there.
+        bytes_max: The size limit. It is the consumer's limit, or less while a node lacks memory.
+        copied: The ranges that have been copied. They are disjoint, in order, and not adjacent.
+        copy_revision: The revision at which the current copy began. Earlier pages are not part of it.
+        first_revision: The revision up to which the queue may lack changes.
+        later_firsts: After a merge, the ranges in which the queue began at a higher revision.
+        replaced_revision: The last revision at which a change replaced one that was set aside. An earlier
+            page may have skipped a key that is queued now.
+        discarded: The keys whose last change was given up. They do not count towards `bytes_max`.
+        forgotten_revision: The revision up to which writes may be missing from `discarded`, because it grew
+            too large and was emptied.
+        confirmations: The number of confirmations that this object has applied. It is not replicated.
+        early: The keys that were last written shortly before the queue began, with their revisions. It is not
+            replicated, and a replica that lacks it knows only the keys that still exist.
     """
 
     __slots__ = (
@@ -144,8 +156,8 @@ class ChangeQueue:
         self.replaced_revision = self.forgotten_revision = self.confirmations = 0
         self.early: dict[bytes, int] = {}
         self.age = QueueAge()
-        # For keys that had changed again when they were confirmed: range, revision and refusals of the latest
-        # pages. Not part of the state: a replica that lacks it learns it from the next confirmation.
+        # The range, revision and refusals of the latest confirmed pages, needed for keys that had changed
+        # again by then. This is not replicated: a replica that lacks it learns it from the next confirmation.
         self._passed: deque[tuple[KeyRange, int, dict[bytes, str]]] = deque(maxlen=_PASSED_PAGES_MAX)
 
     # ---- facts ----
@@ -156,7 +168,7 @@ class ChangeQueue:
 
     @property
     def parts(self) -> tuple[Pages, ...]:
-        """All that it keeps by key, in the order of a snapshot."""
+        """All of the queue's per-key data, in the order in which a snapshot stores it."""
         return self.records, self.refused, self.marks, self.discarded
 
     @property
@@ -164,39 +176,39 @@ class ChangeQueue:
         return self.byte_count >= self.bytes_max
 
     def has_page(self, span: KeyRange) -> bool:
-        """Whether the range has changes, or has to be copied."""
+        """Returns whether the range has changes or still has to be copied."""
         if not self._has_copied(span):
             return True
         first = self.records.first_key(span.start)
         return first is not None and first in span
 
     def refusal_of(self, key: bytes) -> str:
-        """Why the key's change is set aside; empty: it is not."""
+        """Returns why the key's change is set aside, or '' if it is not."""
         record = self.refused.get(key)
         return "" if record is None else _refused_change_of(key, record, 0).refusal
 
     def change_of(self, key: bytes) -> QueuedChange | None:
-        """The key's change that is queued or set aside."""
+        """Returns the key's change that is queued or set aside, if there is one."""
         if (record := self.records.get(key)) is not None:
             return self._marked([_change_of(key, record, 0)])[0]
         record = self.refused.get(key)
         return None if record is None else _refused_change_of(key, record, 0)
 
     def doubts(self, key: bytes, record: bytes) -> bool:
-        """Whether the row may lack the key's present record although no change of it waits."""
+        """Returns whether the row may lack the key's current record, although no change is pending."""
         _, revision, deadline_ms = HEADER.unpack_from(record)
         if (
             revision <= max(self.forgotten_revision, self.first_revision)
             or self.discarded.get(key) is not None
         ):
             return True
-        # After a merge only `copy_revision` is that of the latest source. A repeated copy is meant to
-        # store the key over its row, unless it has a deadline.
+        # After a merge, only `copy_revision` comes from the latest source. A repeated copy is meant to
+        # overwrite the key's row, unless the key has a deadline.
         is_older = revision <= self.copy_revision
         return is_older and (deadline_ms > 0 or any(key in span for span in self.copied))
 
     def verdict(self, keys: Pages, key: bytes, revision: int) -> str | None:
-        """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
+        """Returns why a write of the key was refused, '' if it is confirmed, or None if it is pending."""
         if refusal := self.refusal_of(key):
             return None if refusal.startswith(NOT_YET) else refusal
         if self.discarded.get(key) is not None:
@@ -209,20 +221,20 @@ class ChangeQueue:
         return refusal if page_revision >= revision and not refusal.startswith(NOT_YET) else None
 
     def first_revision_at(self, key: bytes) -> int:
-        """The queue may lack the key's changes up to this one."""
+        """Returns the revision up to which the queue may lack changes of this key."""
         return max([self.first_revision, *(at for span, at in self.later_firsts if key in span)])
 
     def has_missed(self, keys: Pages, lost: LostWrites, key: bytes, revision: int) -> bool:
-        """Whether the consumer may never get the key's write of this revision, because it came too early.
+        """Returns whether the consumer may never receive a write of the key, because it came too early.
 
-        revision: 0 if it is not known.
+        `revision` is the write's revision, or 0 if that is not known.
         """
         record = keys.get(key)
         _, present, deadline_ms = HEADER.unpack_from(record) if record else (0, 0, 0)
-        is_copied = self.consumer.copies and present and not deadline_ms  # or the job may keep the row
+        is_copied = self.consumer.copies and present and not deadline_ms  # else the job may keep the row
         if lost.has(key, present if is_copied else 0):
             return True
-        may_be_loaded = not present or deadline_ms  # so it shows nothing of the last write
+        may_be_loaded = not present or deadline_ms  # A loaded value says nothing about the last write.
         if not revision and may_be_loaded and (self.forgotten_revision or lost.is_incomplete):
             return True
         if not (revision := revision or self.early.get(key) or present):
@@ -232,14 +244,14 @@ class ChangeQueue:
         )
 
     def unstored(self) -> Iterator[tuple[bytes, int]]:
-        """The keys whose last change is not stored, each with its revision."""
+        """Yields the keys whose last change has not been stored, each with its revision."""
         for key, record in chain(self.records.items(), self.discarded.items()):
             yield key, HEADER.unpack_from(record)[1]
         for key, record in self.refused.items():
             yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
     def figures(self, keys: Pages, span: KeyRange, now_ms: int) -> QueueFigures:
-        """keys, span, now_ms: of the shard."""
+        """Returns the queue's stats, given the shard's keys, range and current time."""
         is_copying, uncopied_keys = not self._has_copied(span), 0
         if is_copying:
             uncopied_keys = max(0, keys.key_count - sum(keys.count_about(*each) for each in self.copied))
@@ -260,7 +272,7 @@ class ChangeQueue:
     # ---- changes in ----
 
     def add(self, changes: Sequence[Change], stamp_ms: int, level: int) -> None:
-        """Queues those of the changes that the consumer wants."""
+        """Queues the changes that the consumer wants, and ignores the others."""
         consumer = self.consumer
         if consumer.prefix:
             prefix, skipped = consumer.prefix, consumer.hash_bytes
@@ -285,7 +297,7 @@ class ChangeQueue:
             self.copy_again(revision)
 
     def add_removal(self, key: bytes, revision: int, stamp_ms: int, *, hides_write: bool) -> None:
-        """For a consumer that stores. The key need not have existed."""
+        """Queues the removal of a key for a consumer that stores. The key need not have existed."""
         if self.consumer.wants(key):
             self.early.pop(key, None)
             self._note_arrival(stamp_ms, revision)
@@ -294,12 +306,12 @@ class ChangeQueue:
             self._replace_refused((key,), revision)
 
     def mark_count(self, key: bytes, start: int, revision: int, premise: int) -> None:
-        """The key's queued write comes from writes that began at this number and revision."""
+        """Marks the key's queued write as the result of writes that began at this number and revision."""
         marks = Marks.of(self.marks.get(key))
         self._set_marks(key, marks._replace(counted_from=start, counted_at=revision, premise=premise))
 
     def _mark_documents(self, writes: Sequence[Change]) -> None:
-        """Notes the first unconfirmed write of each device. Call it before the writes are queued."""
+        """Marks the first unconfirmed write of each device. Call it before the writes are queued."""
         for write in writes:
             if (record := write[3]) and record.startswith((PLAIN, DEFLATED), HEADER_BYTES):
                 marks = Marks.of(self.marks.get(key := write[1]))
@@ -310,7 +322,10 @@ class ChangeQueue:
                     self._set_marks(key, marks._replace(changed_at=ALL_FIELDS if has_unmarked else write[2]))
 
     def _inherit_marks(self, keys: list[bytes], revision: int) -> None:
-        """Writes are about to replace the changes of these keys. They count as puts until `mark_count`."""
+        """Carries the marks of these keys' changes over to the writes that are about to replace them.
+
+        The writes count as plain puts until `mark_count` is called.
+        """
         for key, record in _found(self.marks, keys):
             self._set_marks(key, Marks.of(record).without_count())
         for key, record in _found(self.records, keys):
@@ -333,7 +348,7 @@ class ChangeQueue:
             self.marks.remove(key)
 
     def copy_again(self, revision: int) -> None:
-        """Keys have changed without being queued."""
+        """Restarts the copy, if the consumer copies, because keys have changed without being queued."""
         if self.consumer.copies:
             self.copied, self.copy_revision = (), revision
 
@@ -351,7 +366,7 @@ class ChangeQueue:
         kind, key, revision, record = change[:4]
         if kind == PUT and record is not None:
             return record
-        if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
+        if kind == TOUCHED:  # A touched record keeps its value's revision, which may have been taken.
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]
         before = self.change_of(key)
@@ -362,7 +377,10 @@ class ChangeQueue:
     # ---- changes out ----
 
     def take(self, keys: Pages, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
-        """The first page of a range. keys, revision, stamp_ms: of the shard. Changes nothing."""
+        """Returns the first page of a range, without changing the queue.
+
+        `keys`, `revision` and `stamp_ms` are the shard's.
+        """
         is_copy, end = self._first_part(span)
         if is_copy:
             return self._take_copy(keys, KeyRange(span.start, end), limit, revision, stamp_ms)
@@ -375,7 +393,10 @@ class ChangeQueue:
     def _take_copy(
         self, keys: Pages, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
     ) -> ChangePage:
-        """The page also ends when it has passed many keys that the consumer does not want."""
+        """Returns a page that copies the existing keys.
+
+        It also ends after it has skipped many keys that the consumer does not want.
+        """
         # The pages of a copy follow each other without a pause, so large ones would stall the writers.
         limit = limit._replace(changes=min(limit.changes, limits.SCAN_ITEMS_MAX))
         visits = limits.SCAN_VISITS_MAX if self.consumer.prefix else limit.changes
@@ -402,11 +423,11 @@ class ChangeQueue:
         return ChangePage(changes, span, revision, True)
 
     def _has_lasting_marks(self, key: bytes) -> bool:
-        """Whether the key's change has marks that matter even in a copy."""
+        """Returns whether the key's change has marks that matter even in a copy."""
         return any(Marks.of_change(self.change_of(key))._replace(changed_at=0))
 
     def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
-        """As `take`, for the changes that are set aside."""
+        """Returns the first page of the changes in a range that are set aside."""
         places, records = self.refused.first_items(*span, limit.changes + 1)
         length = _page_length(places, records, limit)
         changes = tuple(_refused_change_of(places[at], records[at], stamp_ms) for at in range(length))
@@ -420,7 +441,7 @@ class ChangeQueue:
         return [Marks.of(record).on(change) if record else change for change, record in pairs]
 
     def _first_part(self, span: KeyRange) -> tuple[bool, bytes]:
-        """Whether the range begins with keys that have to be copied, and where that changes."""
+        """Returns whether the range begins with keys that have to be copied, and where that part ends."""
         for copied in self.copied:
             if span.start in copied:
                 return False, span.intersect(copied).end
@@ -429,9 +450,10 @@ class ChangeQueue:
         return True, span.end
 
     def set_aside(self, keys: Pages, refusals: Mapping[bytes, str], page_revision: int, revision: int) -> int:
-        """Moves these changes of a page out of the queue, before it is confirmed. Returns how many.
+        """Moves a page's refused changes out of the queue, and returns their number.
 
-        keys: of the shard. revision: a new one.
+        Call it before the page is confirmed. `keys` are the shard's keys, and `revision` must be a new
+        revision.
         """
         count = 0
         for key, reason in refusals.items():
@@ -450,7 +472,7 @@ class ChangeQueue:
         return count
 
     def refuse_again(self, refusals: Mapping[bytes, str], page_revision: int, revision: int) -> int:
-        """As `set_aside`, for a page of `take_refused`."""
+        """Sets the refused changes of a `take_refused` page aside again, and returns their number."""
         count = 0
         for key, reason in refusals.items():
             record = self.refused.get(key)
@@ -471,9 +493,10 @@ class ChangeQueue:
     def confirm(
         self, span: KeyRange, revision: int, refusals: Mapping[bytes, str], now: tuple[int, int]
     ) -> tuple[int, bytes]:
-        """Removes the changes of a page. Returns how many, and where to continue; b'': all are removed.
+        """Removes the changes of a confirmed page.
 
-        now: the stamp and the revision of the shard.
+        Returns their number, and where to continue, or b'' if all were removed. `now` is the shard's stamp
+        and revision.
         """
         self.confirmations += 1
         if (
@@ -493,7 +516,7 @@ class ChangeQueue:
     def confirm_refused(
         self, span: KeyRange, revision: int, refusals: Mapping[bytes, str]
     ) -> tuple[int, bytes]:
-        """As `confirm`, for a page of `take_refused`."""
+        """Removes the changes of a `take_refused` page. Returns their number, and where to continue."""
         self.confirmations += 1
         stop = b""
         if self.replaced_revision > revision:  # later writes may have inherited marks of the page
@@ -504,7 +527,10 @@ class ChangeQueue:
         return removed, following or stop
 
     def discard(self, span: KeyRange, page_revision: int) -> tuple[int, bytes]:
-        """As `confirm_refused`, for changes that were not stored."""
+        """Discards the unstored changes of a `take_refused` page.
+
+        Returns their number, and where to continue.
+        """
         self.confirmations += 1
         for key, record in self.refused.items(span.start, _visits_end(self.refused, span) or span.end):
             if HEADER.unpack_from(record)[1] <= page_revision:
@@ -527,7 +553,7 @@ class ChangeQueue:
     # ---- hand-over ----
 
     def cut(self, span: KeyRange) -> ChangeQueue:
-        """The queue of a shard that continues with this range."""
+        """Returns the queue for a shard that takes over this range."""
         part = ChangeQueue(self.consumer, self.copy_revision)
         part.records, part.refused = self.records.cut(*span), self.refused.cut(*span)
         part.bytes_max, part.age, part.replaced_revision = self.bytes_max, self.age, self.replaced_revision
@@ -555,7 +581,10 @@ class ChangeQueue:
         self.replaced_revision = max(self.replaced_revision, following.replaced_revision)
 
     def begin_at(self, sources: Sequence[tuple[KeyRange, ChangeQueue | None, int]], level: int) -> None:
-        """sources: of a merge, each with its range, its queue if it has one, and its revision."""
+        """Records the revision at which the queue began in each source of a merge.
+
+        `sources` has the range of each source, its queue if it has one, and its revision.
+        """
         firsts = [(span, queue.first_revision if queue else revision) for span, queue, revision in sources]
         self.first_revision = min(revision for _, revision in firsts)
         if level >= MARKS_LEVEL:
@@ -572,13 +601,16 @@ def _within(firsts: Iterable[tuple[KeyRange, int]], span: KeyRange) -> tuple[tup
 
 
 def _remove_up_to(records: Pages, span: KeyRange, revision: int) -> tuple[int, bytes]:
-    """Returns how many records it has removed, and where to continue; b'': nowhere."""
+    """Removes the records of a range up to a revision.
+
+    Returns their number, and where to continue, or b'' if the range is done.
+    """
     following = _visits_end(records, span)
     return records.remove_up_to(span.start, following or span.end, revision), following
 
 
 def _visits_end(records: Pages, span: KeyRange) -> bytes:
-    """The first key that is too much for one confirmation; b'': none."""
+    """Returns the first key beyond what one confirmation may visit, or b'' if there is none."""
     most = 2 * limits.DELETE_VISITS_MAX  # a page, and as many keys that came after it
     if records.count_at_most(*span) <= most:
         return b""
@@ -587,20 +619,20 @@ def _visits_end(records: Pages, span: KeyRange) -> bytes:
 
 
 def _found(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
-    """Those of the keys that have a record, each with it."""
+    """Returns the keys that have a record, each with that record."""
     if not records.key_count:
         return ()
     return [(key, record) for key, record in zip(keys, records.get_all(keys), strict=True) if record]
 
 
 def _page_length(keys: list[bytes], records: list[bytes], limit: PageLimit) -> int:
-    """How many of the records fit a page. It ends with the one that reaches the limit on bytes."""
+    """Returns how many of the records fit a page, including the one that reaches the size limit."""
     sizes = list(accumulate(map(add, map(len, keys), map(len, records[: limit.changes]))))
     return min(len(sizes), bisect_left(sizes, limit.size) + 1)
 
 
 def _changes_of(keys: list[bytes], records: list[bytes], stamp_ms: int) -> list[QueuedChange]:
-    """As `_change_of` for each. Most are values without a deadline, which save the call."""
+    """Converts records to changes. Most are values without a deadline, so that case is inlined."""
     rows = zip(keys, records, map(HEADER.unpack_from, records), strict=True)
     return [
         _change_of(key, record, stamp_ms)
@@ -633,7 +665,7 @@ def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange
 
 
 def _united(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
-    """The same keys as ranges that are disjoint, in order, and not adjacent."""
+    """Merges the ranges into ranges that are disjoint, in order, and not adjacent."""
     united: list[KeyRange] = []
     for span in sorted(span for span in ranges if not span.is_empty()):
         if not united or b"" < united[-1].end < span.start:
@@ -647,14 +679,14 @@ class QueuedKeyspace(Keyspace):
     """A keyspace with a queue for each consumer of its policy. content.py makes the objects."""
 
     queues: dict[int, ChangeQueue]
-    """By the id of the consumer, in the order of the policy."""
+    """The queues by consumer ID, in the order of the policy."""
     has_full_queue: bool
-    """A queue that refuses writes was full when this entry began."""
+    """Whether a queue that refuses writes was full when this entry began."""
     lost: LostWrites
-    _queued_events: int  # those of the history that the queues have had
+    _queued_events: int  # How many of the history's events the queues have received.
 
     def follow_consumers(self, before: dict[int, ChangeQueue]) -> None:
-        """The policy is new: starts the queues of new consumers, and drops those of former ones."""
+        """Starts queues for the policy's new consumers, and drops the queues of removed ones."""
         policy = self.policy
         self.queues, self.has_full_queue, self._queued_events = {}, False, len(self.history.events)
         for consumer in policy.consumers:
@@ -669,7 +701,7 @@ class QueuedKeyspace(Keyspace):
         self.note_dropped(before)
 
     def _recent_writes(self, consumer: Consumer) -> dict[bytes, int]:
-        """Of the consumer's keys, without those that its copy will store."""
+        """Returns the consumer's recently written keys and their revisions, unless its copy stores them."""
         found: dict[bytes, int] = {}
         for kind, key, revision, *_ in islice(reversed(self.history.events), EARLY_EVENTS_MAX):
             if kind == PUT and consumer.wants(key):
@@ -679,36 +711,39 @@ class QueuedKeyspace(Keyspace):
         return found
 
     def note_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
-        """before: the queues under an earlier policy."""
+        """Records the unstored writes of dropped queues as lost. `before` holds the earlier queues."""
         for number, queue in before.items() if self.level >= MARKS_LEVEL else ():
             if queue.consumer.stores and number not in self.queues:
                 self.lost.add(queue.unstored())
                 self.lost.is_incomplete |= queue.forgotten_revision > 0
 
     def storing(self, key: bytes) -> list[ChangeQueue]:
-        """The queues of the consumers that store the key."""
+        """Returns the queues of the consumers that store the key."""
         return [each for each in self.queues.values() if each.consumer.stores and each.consumer.wants(key)]
 
     def begin_queueing(self) -> None:
-        """An entry begins."""
+        """Records the history's length, and whether a queue is full, at the start of an entry."""
         self._queued_events = len(self.history.events)
         self.has_full_queue = any(q.is_full and not q.consumer.starts_over for q in self.queues.values())
 
     def unqueued_changes(self) -> list[Change]:
-        """This entry's changes since the last call. The caller adds them to the queues."""
+        """Returns this entry's changes since the last call. The caller must add them to the queues."""
         events = self.history.events
         count, self._queued_events = len(events) - self._queued_events, len(events)
         return list(islice(reversed(events), max(0, count)))[::-1]  # a restore may have replaced the history
 
     def note_touches(self, keys: Iterable[bytes]) -> None:
-        """These keys are about to lose their deadlines, for which a copy may have skipped them."""
+        """Records keys as lost if a copy may have skipped them because of their deadlines.
+
+        Call it before a touch removes those deadlines.
+        """
         for key in keys if self.level >= MARKS_LEVEL else ():
             _, revision, deadline_ms = HEADER.unpack_from(self.pages.get(key) or bytes(HEADER_BYTES))
             if deadline_ms and any(revision <= each.first_revision_at(key) for each in self.storing(key)):
                 self.lost.add([(key, 0)])
 
     def forget_lost(self, keys: Iterable[bytes]) -> None:
-        """These keys were written or removed."""
+        """Stops treating these keys as lost, because they were written or removed."""
         if self.lost.keys.key_count:
             self.lost.forget(filter(self.storing, keys))
 

@@ -1,4 +1,4 @@
-"""Executes operations in a shard that has consumers: their own, and the writes that they treat specially.
+"""Executes consumers' operations, and the writes that need special handling in a shard with consumers.
 
 All other changes reach the queues from the history, when their entry ends (`queue_changes`). So
 operations.py need not know of queues.
@@ -46,7 +46,7 @@ from holdfast_node.limits import SCAN_BYTES_MAX
 FULL_RETRY_MS: Final = 1000
 UNSTORED_RETRY_MS: Final = 50
 PARENTS_FULLNESS, REPAIRS_FULLNESS = 1.5, 2.0
-"""How far a queue may exceed its bound for other keys than the refused ones, and for these."""
+"""The factors by which a queue may exceed its limit, for other keys and for refused keys respectively."""
 NEEDS_LEASE: Final = OpResult(
     int(Reason.CONDITION_FAILED), message="the reader's lease must be set first", field="lease_ms"
 )
@@ -55,7 +55,7 @@ _STORING: Final = (PUT, COMPARE_AND_SET, INCREMENT)
 _NO_CONSUMER: Final = OpResult(
     int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=20
 )
-# Older caches take this reason for an outage. They then store nothing, so no loaded row is written back.
+# Older caches treat this reason as an outage. They then store nothing, so no loaded row is written back.
 _MARKER_WITHOUT_FLAG: Final = OpResult(
     int(Reason.WRONG_TYPE), message="a consumer stores this key, so a marker needs `cached`: update the SDK"
 )
@@ -80,7 +80,7 @@ def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
 def _by_leases(
     queue: ChangeQueue, asked: Take, span: KeyRange, revision: int, now_ms: int
 ) -> OpResult | None:
-    """The answer to a Take that gets no changes because of the leases."""
+    """Returns the response to a Take that gets no changes because of the leases, or None."""
     leases, reader = queue.leases, asked.reader
     if reader and not asked.lease_ms:
         is_released = leases.released(span, reader) == leases
@@ -91,7 +91,7 @@ def _by_leases(
         return _held(queue, rival, now_ms)
     if not reader or leases.holds(span, reader, revision, now_ms + asked.lease_ms * 3 // 4):
         return None
-    # Idle shards get no entries. The first one does, so that a second reader finds the consumer taken.
+    # Idle shards get no lease entries, except the first, so that a second reader sees the consumer is in use.
     has_page = any(queue.refused.items(*span)) if asked.is_set_aside else queue.has_page(span)
     return NEEDS_LEASE if has_page or not span.start else None
 
@@ -105,7 +105,7 @@ def _held(queue: ChangeQueue, rival: Lease, now_ms: int) -> OpResult:
 
 
 def write(space: QueuedKeyspace, op: Op) -> OpResult:
-    """Applies one write, as `operations.write` does in a shard without consumers."""
+    """Applies one write in a shard that has consumers. Other shards use `operations.write`."""
     if op.kind == TOUCH or op.txn:
         steps = (*op.txn.then, *op.txn.otherwise) if op.txn else (op,)
         space.note_touches(step.key for step in steps if step.kind == TOUCH and not step.ttl_ms)
@@ -127,7 +127,7 @@ def write(space: QueuedKeyspace, op: Op) -> OpResult:
 
 
 def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
-    operations.expire_named(space, op)  # or the conditions would be judged by keys that are about to go
+    operations.expire_named(space, op)  # Otherwise the conditions would see keys that are about to expire.
     space.queue_changes()
     steps = operations.expected_steps(space, op)
     if refusal := _first_refusal(space, steps):
@@ -164,7 +164,7 @@ def _first_refusal(space: QueuedKeyspace, steps: tuple[Op, ...]) -> OpResult | N
 
 
 def _fill(space: QueuedKeyspace, op: Op) -> OpResult | None:
-    """A short way for the usual cached write. None: a change of its key is not stored yet."""
+    """Applies a cached write on a fast path, or returns None if its key has an unstored change."""
     space.queue_changes()
     for queue in space.queues.values():
         if queue.consumer.stores and (queue.records.get(op.key) or queue.refused.get(op.key)):
@@ -211,14 +211,14 @@ def _refusal(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> OpResult | 
 
 
 def _may_repair(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> bool:
-    """Whether a full queue takes the write, because its refused changes may never leave without it."""
+    """Returns whether a full queue accepts the write, because its refused changes may depend on it."""
     if queue.refused.get(step.key) and (refused := queue.change_of(step.key)):
         if len(step.value) <= len(refused.value or b""):
             return True
         fullness = REPAIRS_FULLNESS
     elif queue.records.key_count:
         return False
-    else:  # it may be the parent of a refused row. One at a time, so that a flood of bad rows gets errors
+    else:  # This may be a refused row's parent. Allow one at a time, so a flood of bad rows gets errors.
         fullness = PARENTS_FULLNESS
     bound = fullness * queue.consumer.bytes_max
     return queue.byte_count < min(bound, space.policy.queue_bytes_max or bound)
@@ -268,7 +268,7 @@ def _queue_by_meaning(
 
 
 def _removals(queue: ChangeQueue, steps: tuple[Op, ...]) -> dict[bytes, bool]:
-    """The keys that are removed, and whether that replaces a step or a change that the consumer lacks."""
+    """Maps each removed key to whether the removal hides a step or change that the consumer lacks."""
     found, written = {}, set()
     for step in steps:
         if step.meaning == REMOVAL:
@@ -302,7 +302,7 @@ def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
         queue.leases = queue.leases.without_others(op.range, "")
     space.queue_changes()
     refusals = {key: reason for key, reason in page.refusals if key in op.range}
-    if refusals:  # what is set aside must be newer than every page so far
+    if refusals:  # A change that is set aside must be newer than every page so far.
         space.revision += 1
     if page.is_set_aside:
         refused = queue.refuse_again(refusals, page.revision, space.revision)

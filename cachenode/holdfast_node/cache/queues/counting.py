@@ -31,7 +31,7 @@ NOT_COUNTING: Final = OpResult(
 
 
 class Count(NamedTuple):
-    """The mark that a key is to have after a write. revision 0: that of the write."""
+    """The mark that a key should have after a write. A `revision` of 0 stands for the write's revision."""
 
     queue: ChangeQueue
     key: bytes
@@ -41,7 +41,7 @@ class Count(NamedTuple):
 
 
 def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
-    """Whether an increment of the key needs nothing of this module."""
+    """Returns whether the key can be incremented without this module's checks."""
     record = space.live(key)
     for queue in space.storing(key):
         if record is None or queue.doubts(key, record) or queue.marks.get(key) or queue.refused.get(key):
@@ -50,7 +50,10 @@ def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
 
 
 def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, list[Count]] | OpResult:
-    """The write to apply in place of `op`, and its marks; or a refusal. steps: those that it will take."""
+    """Returns the write to apply in place of `op` together with its marks, or a refusal.
+
+    `steps` are the steps that the write will execute.
+    """
     changed, counts = list(steps), []
     for at, record in _first_increments(space, steps):
         step = steps[at]
@@ -86,7 +89,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
 
 
 def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
-    """Whether the key still lacks the number of its row. So that number is added only once."""
+    """Returns whether the key still lacks its row's number, so that the number is added only once."""
     if space.queues:
         space.queue_changes()
     found = (Marks.of_change(queue.change_of(key)) for queue in space.storing(key))
@@ -94,21 +97,25 @@ def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
 
 
 def _is_bounded(step: Op) -> bool:
-    """Whether it moves towards a bound, which the row's number may already have reached."""
+    """Returns whether the step moves towards a bound, which the row's number may have reached already."""
     if (summand := step.sum) is None or not summand.by:
         return False
     return summand.maximum < INT64_MAX if summand.by > 0 else summand.minimum > INT64_MIN
 
 
 def _is_doubtful(queue: ChangeQueue, change: QueuedChange, level: int) -> bool:
-    """The row lacks a refused change. It may be newer than a copied key, or a change before a recovery."""
+    """Returns whether the row may differ from what the change suggests.
+
+    A refused change never reached the row. The row may also be newer than a copied key, or than a change from
+    before a recovery.
+    """
     if level >= REFUSED_COUNTS_LEVEL and change.refusal and not change.refusal.startswith(NOT_YET):
         return True
     return change.copied or change.revision <= queue.first_revision_at(change.key)
 
 
 def _first_increments(space: QueuedKeyspace, steps: tuple[Op, ...]) -> Iterator[tuple[int, bytes | None]]:
-    """The steps that increment a key to which no earlier step gave its value, and the records they find."""
+    """Yields the index and the current record of each increment whose key no earlier step has set."""
     decided, deleted, cached = set[bytes](), set[bytes](), set[bytes]()
     for at, step in enumerate(steps):
         key = step.key

@@ -1,9 +1,10 @@
-"""Which reader may take and confirm which places of a queue. Times are stamps.
+"""Tracks which reader may take and confirm which places of a queue. All times are stamps.
 
 Invariants:
 - Leases are disjoint and in order.
-- An expired lease stays until somebody else uses its places. So a slow reader without a rival loses nothing.
-- A new lease takes a revision. So a reader that lost its places and got them back confirms no earlier page.
+- An expired lease stays until another reader uses its places, so a slow reader without a rival loses nothing.
+- A new lease gets a new revision, so a reader that lost its places and got them back cannot confirm an
+  earlier page.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from typing import Final, NamedTuple
 from holdfast.keys import KeyRange
 
 LEASES_MAX: Final = 256
-"""Beyond it, a queue grants no new ones."""
+"""The number of leases at which a queue stops granting new ones."""
 
 
 class Lease(NamedTuple):
-    """revision: the reader has had the places since then."""
+    """A reader's exclusive right to a range, which it has held since `revision`."""
 
     span: KeyRange
     reader: str
@@ -29,22 +30,25 @@ class Lease(NamedTuple):
 
 
 class Leases(tuple[Lease, ...]):
-    """Those of one queue."""
+    """The leases of one queue, in key order."""
 
     __slots__ = ()
 
     def rival(self, span: KeyRange, reader: str, now_ms: int) -> Lease | None:
-        """A lease that keeps the reader from these places."""
+        """Returns another reader's unexpired lease on any of these places, if there is one."""
         others = (each for each in self if each.reader != reader and each.until_ms > now_ms)
         return next((each for each in others if each.overlaps(span)), None)
 
     def holds(self, span: KeyRange, reader: str, revision: int, until_ms: int = 0) -> bool:
-        """Whether the reader has had all these places since the revision, and keeps them until that time."""
+        """Returns whether the reader holds the whole range from `revision` until `until_ms`."""
         own = (each for each in self if each.reader == reader and each.revision <= revision)
         return not Leases(each for each in own if each.until_ms >= until_ms)._gaps(span)
 
     def granted(self, asked: Lease, now_ms: int) -> Leases:
-        """Renews what the reader has of the places, and adds the rest. There must be no rival."""
+        """Returns the leases with the reader's part of the range renewed, and the rest added.
+
+        There must be no rival.
+        """
         kept = Leases(
             each._replace(until_ms=max(each.until_ms, asked.until_ms)) if each.overlaps(asked.span) else each
             for each in self.without_others(asked.span, asked.reader)

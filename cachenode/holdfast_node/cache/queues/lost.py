@@ -18,11 +18,11 @@ KEYS_MAX: Final = 10_000
 
 
 class LostWrites:
-    """Those of a shard, from feature level 5.
+    """The keys of a shard whose last write may be lost. They are tracked from feature level 5 on.
 
     Attributes:
-        keys: each with the revision of a record that a copy would store, or 0.
-        is_incomplete: there were more than KEYS_MAX.
+        keys: The keys, each with the revision of a record that a copy would store, or 0.
+        is_incomplete: Whether keys are missing because there were more than KEYS_MAX.
     """
 
     __slots__ = ("is_incomplete", "keys")
@@ -31,7 +31,7 @@ class LostWrites:
         self.keys, self.is_incomplete = Pages() if keys is None else keys, is_incomplete
 
     def add(self, writes: Iterable[tuple[bytes, int]]) -> None:
-        """Takes time for at most KEYS_MAX."""
+        """Records the writes as lost. It stops at KEYS_MAX keys, which also bounds its running time."""
         for key, revision in writes:
             if self.keys.key_count >= KEYS_MAX:
                 self.is_incomplete = True
@@ -39,12 +39,15 @@ class LostWrites:
             self.keys.set(key, HEADER.pack(0, revision, 0))
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """A queue has got later changes of these."""
+        """Forgets keys for which a queue has received later changes."""
         for key in keys:
             self.keys.remove(key)
 
     def has(self, key: bytes, revision: int) -> bool:
-        """revision: of the key's record if a copy stores it, else 0."""
+        """Returns whether the key's last write may be lost.
+
+        `revision` is the revision of the key's record if a copy stores it, and otherwise 0.
+        """
         record = self.keys.get(key)
         return record is not None and not 0 < revision == HEADER.unpack_from(record)[1]
 

@@ -1,4 +1,4 @@
-"""What a queued write must show a consumer that stores about the changes that it has replaced.
+"""Defines the marks that tell a storing consumer about the changes that a queued write has replaced.
 
 Invariant: a mark ends only when a page that had it is confirmed, or when a later change makes it pointless.
 change_queue.py keeps the marks. See docs/design/change-queues.md#marks.
@@ -13,20 +13,23 @@ from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.cache.results import ANY_NUMBER, QueuedChange
 
 ASIDE_MARKS: Final = struct.Struct("<QqQ?")
-"""The first four fields, in the record of a change that is set aside."""
+"""The layout of the first four fields of `Marks` in the record of a change that is set aside."""
 LATER_MARKS: Final = struct.Struct("<BQ")
 """The two fields of feature level 7. They follow the others only if one of them is set."""
 ALL_FIELDS: Final = 1
-"""As `changed_at`: the consumer may have seen nothing of the document."""
+"""The value of `changed_at` when the consumer may have seen nothing of the document."""
 _RECORD: Final = struct.Struct("<QQqQ?")
 
 
 class Marks(NamedTuple):
-    """Most fields are those of holdfast.v1.Change.
+    """What a queued change records about the changes it replaced. Most fields match holdfast.v1.Change.
 
     Attributes:
-        premise: of the writes from `counted_at` on. With NO_ROW, that is the message's `inserted_at`.
-        aside_at, back_at: between these revisions the key was set aside, so normal pages have skipped it.
+        premise: What the writes from `counted_at` on assume about the row. With NO_ROW, `counted_at` is the
+            message's `inserted_at`.
+        aside_at: The revision at which the key was set aside. Normal pages skipped it from then until
+            `back_at`.
+        back_at: The revision at which the key was queued again.
     """
 
     removed_at: int = 0
@@ -64,7 +67,7 @@ class Marks(NamedTuple):
         return self._replace(counted_from=0, counted_at=0, premise=ANY_NUMBER)
 
     def after_page(self, revision: int, *, is_set_aside: bool) -> Marks:
-        """What is left when the consumer has applied a page of the key's range."""
+        """Returns the marks that remain after the consumer has applied a page of the key's range."""
         had_key = self.aside_at <= revision < self.back_at if is_set_aside else self.back_at <= revision
         if not had_key:
             return self
