@@ -12,17 +12,20 @@ from typing import Final
 
 FIRST_S, LAST_S = 2.0, 30.0
 CALM_S: Final = 60.0
-"""After so long without a loss, the earlier ones are forgotten."""
+"""The time without a lost lease after which earlier losses are forgotten."""
 
 
 class Backoff:
-    """Times are monotonic, in seconds."""
+    """Tracks lost leases, and derives a start delay from them. Times are monotonic, in seconds."""
 
     def __init__(self) -> None:
         self._lost_at, self._limit_s = -math.inf, 0.0
 
     def note_loss(self, claimed_at: float, now: float) -> None:
-        """A single stall causes no delay, however many leases it ends."""
+        """Records a lost lease, and doubles the maximum delay if losses recur.
+
+        A single stall causes no delay, however many leases it ends.
+        """
         if now - self._lost_at >= CALM_S:
             self._limit_s = 0.0
         elif claimed_at > self._lost_at:
@@ -30,5 +33,5 @@ class Backoff:
         self._lost_at = now
 
     def delay_s(self, now: float) -> float:
-        """For one job. It is random, so that jobs do not start together."""
+        """Returns the delay before one job starts, which is random so that jobs do not start together."""
         return random.uniform(0, self._limit_s) if now - self._lost_at < CALM_S else 0.0

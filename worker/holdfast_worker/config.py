@@ -24,7 +24,7 @@ from holdfast.keys import NAMESPACE
 from holdfast_worker.destinations import Broker, Cluster, Database, Destination
 
 SHORT_SECRET: Final = 8
-"""A shorter one is hidden only where it is a whole word, or messages would become unreadable."""
+"""Secrets shorter than this are hidden only as whole words, to keep messages readable."""
 _NAMED: Final = re.compile(r"([^:/=]*)=(.*)", re.DOTALL)
 _SECRET_FORMS: Final = ("", "_file", "_env")
 _TLS_KEYS: Final = tuple(f"tls_{field}" for field in Tls._fields)
@@ -35,18 +35,21 @@ _BROKER_PORTS: Final = {"mqtt": 1883, "mqtts": 8883}
 
 
 class ConfigError(Exception):
-    """The message names the setting and its fault."""
+    """The configuration is invalid. The message names the setting and what is wrong with it."""
 
 
 class Binding(NamedTuple):
-    """A destination, and the namespaces whose jobs may use it. None: all."""
+    """A destination, and the namespaces whose jobs may use it, or None if all may."""
 
     destination: Destination
     namespaces: tuple[str, ...] | None = None
 
 
 def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
-    """The name and the settings that a flag's value [NAME=]ADDRESS expands to. key: as in GIVEN_AS."""
+    """Expands a flag's value [NAME=]ADDRESS to a destination's name and settings.
+
+    `key` is the setting that holds the address, as listed in GIVEN_AS.
+    """
     named = _NAMED.fullmatch(given)
     return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
 
@@ -55,7 +58,7 @@ class Config:
     """The destinations, and the secrets that must not leave this process."""
 
     def __init__(self, file: Path | None = None, flags: Iterable[tuple[str, dict[str, Any]]] = ()) -> None:
-        """flags: results of `flag_table`. Raises ConfigError."""
+        """Loads the file and the `flags`, which come from `flag_table`, or raises ConfigError."""
         self._file, self._flags = file, tuple(flags)
         self._pipes: dict[Path, str] = {}
         self._secrets: set[str] = set()
@@ -63,7 +66,10 @@ class Config:
         self.reload()
 
     def reload(self) -> None:
-        """Reads the file and the files of secrets again. Raises ConfigError, and then changes nothing."""
+        """Reads the configuration and secret files again.
+
+        If it raises ConfigError, the destinations stay unchanged.
+        """
         tables = [(name, table, Path.cwd()) for name, table in self._flags]
         if self._file is not None:
             folder = self._file.absolute().parent
@@ -83,7 +89,7 @@ class Config:
         self.bindings = bindings
 
     def hide(self, text: str) -> str:
-        """The text without any secret that this process has read, or that has the form of one."""
+        """Redacts every secret that this process has read, and anything that has the form of a secret."""
         for secret in sorted(self._secrets, key=len, reverse=True):
             pattern = re.escape(secret)
             text = re.sub(rf"(?<!\w){pattern}(?!\w)" if len(secret) < SHORT_SECRET else pattern, HIDDEN, text)
@@ -144,7 +150,7 @@ class Config:
             url = url_of(text.strip())
         except ValueError as flaw:
             raise ConfigError(str(flaw)) from None
-        # The rest of such a password would count as the host, which errors name.
+        # Part of such a password would be parsed as the host, which appears in error messages.
         if url.password and text.count("@") > 1 + (url.username or "").count("@"):
             raise ConfigError("its URL has two @: write the one in the password as %40, or use password_file")
         if password := self._secret(settings, "password", folder):
@@ -208,7 +214,7 @@ class Config:
         )
 
     def _secret(self, settings: dict[str, str], name: str, folder: Path) -> str:
-        """The value of NAME, NAME_file or NAME_env. Empty: none of them is given."""
+        """Returns the value of NAME, NAME_file or NAME_env, or an empty string if none is given."""
         given = [name + form for form in _SECRET_FORMS if name + form in settings]
         if len(given) > 1:
             raise ConfigError(f"give only one of {' and '.join(given)}")
@@ -231,7 +237,7 @@ class Config:
             self._secrets |= {secret, quote(secret, safe=""), quote(secret, safe=" +"), repr(secret)[1:-1]}
 
     def _read(self, file: Path) -> str:
-        """A pipe is read only once."""
+        """Returns a file's text. The text of a pipe is cached, because a pipe can be read only once."""
         if file in self._pipes:
             return self._pipes[file]
         try:

@@ -15,7 +15,10 @@ _FORMS: Final = "its URL must have a form such as postgresql://USER@HOST/DATABAS
 
 
 def url_of(text: str) -> sql.URL:
-    """Several hosts go into the query, and a URI becomes its path. Raises ValueError, with no secret."""
+    """Parses a database URL, or raises a ValueError that reveals no secret.
+
+    A list of hosts moves into the query, and a SQLite URI is reduced to its path.
+    """
     several = _SEVERAL_HOSTS.fullmatch(text)
     try:
         url = sql.make_url(several[1] + (several[3] or "") if several else text)

@@ -1,4 +1,7 @@
-"""Where jobs write to. Only the worker's configuration has addresses and secrets; a job has a name."""
+"""The destinations that jobs write to.
+
+A job knows only a destination's name; addresses and secrets stay in the worker's configuration.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class Cluster:
     api_token: str | Path = field(default="", repr=False)
 
     def connect(self, **options: Any) -> Connecting[holdfast.Client]:
-        """As `holdfast.connect`. It never uses the credentials that the worker has for its own cluster."""
+        """Connects to this cluster, never with the credentials that the worker has for its own."""
         return holdfast.connect(self.endpoints, tls=self.tls, api_token=self.api_token, **options)
 
 
@@ -47,7 +50,7 @@ class Broker:
 
     @property
     def address(self) -> str:
-        """For messages."""
+        """The host and port, formatted for messages."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 

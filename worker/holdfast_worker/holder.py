@@ -1,8 +1,8 @@
-"""Holds one job: takes its lease, calls its kind again after each failure, and publishes its status.
+"""Holds one job: takes its lease, runs it again after each failure, and publishes its status.
 
 Invariants:
 - Status and state are written only in transactions that compare the lease.
-- The lease is released only after the kind's call has ended. So a paused job without a lease does nothing.
+- The lease is released only after `work` has returned, so a paused job without a lease does nothing.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ LEASE_MS: Final = 5000
 TICK_S: Final = 0.1
 """How soon a lost lease or a new phase is noticed."""
 PUBLISH_S: Final = 1.0
-"""Between writes of a status whose phase has not changed."""
+"""The interval between writes of a status whose phase has not changed."""
 SILENT_S: Final = 5.0
-"""After so long without a report, the lag counts as growing."""
+"""The time without a report after which the lag is assumed to be growing."""
 PAUSE_FIRST_S, PAUSE_LAST_S = 0.25, 5.0
 HAND_OVER_S: Final = 30.0
 """A job that has failed for this long is left to another worker, which may reach its destination."""
@@ -53,13 +53,13 @@ log = logging.getLogger(__name__)
 
 
 class Holder:
-    """One definition of a job on this worker.
+    """Runs one revision of a job's definition on this worker.
 
     Attributes:
-        phase: as in `Status`. Empty until the lease is taken.
-        failures: how many calls of the kind have failed.
-        claimed_at: the monotonic time at which it took the lease.
-        has_lost_lease: the lease ended before it was released.
+        phase: The phase that `Status` shows, or an empty string until the lease is taken.
+        failures: The number of attempts that have failed.
+        claimed_at: The monotonic time at which the lease was taken.
+        has_lost_lease: Whether the lease ended before it was released.
     """
 
     def __init__(
@@ -88,12 +88,15 @@ class Holder:
 
     @property
     def items(self) -> int:
-        """How many the job has delivered under this lease."""
+        """The number of items that the job has delivered under this lease."""
         return self._earlier_items + (self._run.items if self._run else 0)
 
     @property
     def progress(self) -> Progress:
-        """The latest report, without statistics that have become wrong since."""
+        """The latest progress report.
+
+        Its lag is increased if the report is old, and removed if the job is not running.
+        """
         lag_s, silent_s = self._progress.lag_s, time.monotonic() - self._reported_at
         if lag_s is not None and silent_s > SILENT_S:
             lag_s = round(lag_s + silent_s)
@@ -109,7 +112,11 @@ class Holder:
         self._leaving.set()
 
     async def hold(self, after_s: float) -> None:
-        """Runs the job, unless another worker is quicker, until it or its lease ends, or until `leave`."""
+        """Waits `after_s` seconds, then claims the job and runs it.
+
+        Returns when the job or its lease ends, when `leave` is called, or at once if another worker claims
+        the job first.
+        """
         await self._rest(after_s)
         if self._leaving.is_set() or not await self._claim():
             return
@@ -149,7 +156,7 @@ class Holder:
         )
         status = decoded(claim.results[1].value, Status)
         has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # since this worker looked
-        if has_ended or not self._lease.is_held:  # the answer may have taken longer than the lease
+        if has_ended or not self._lease.is_held:  # the response may have taken longer than the lease
             await self._release()
             return False
         self._progress = status.progress if status else Progress()
@@ -202,7 +209,7 @@ class Holder:
         state = {} if saved is None else decoded(saved, dict[str, Any])
         if state is None:
             raise StoppedError("its saved state is no JSON object. Delete the job and create it again")
-        # Its own connections, so that its pages hold up neither leases nor other jobs.
+        # The job gets its own connections, so that its pages hold up neither leases nor other jobs.
         connecting = self._connect(namespace=self.job.namespace, name=f"job {self.job.path}")
         async with pinned(connecting, pin_of(self._client)) as client:
             self._run = Run(
@@ -212,13 +219,13 @@ class Holder:
                 await kind.work(self._run)
 
     def _end_run(self) -> bool:
-        """Returns whether the call has reported."""
+        """Collects the results of an attempt, and returns whether it reported any progress."""
         self._take_report()
         self._earlier_items, run, self._run = self.items, self._run, None
         return run is not None and run.progress is not None
 
     def _fail(self, failure: BaseException) -> None:
-        """A kind's exception concerns only its own job."""
+        """Records a failed attempt. Even an unexpected exception affects only this job."""
         self.failures += 1
         if isinstance(failure, RetryError | HoldfastError):
             self._enter("retrying", str(failure))
@@ -280,7 +287,7 @@ class Holder:
 
 
 def _cause(problem: BaseException) -> BaseException:
-    """The exception that counts, even if a kind's task group has wrapped it."""
+    """Unwraps exception groups to a single cause, preferring a StoppedError."""
     while isinstance(problem, BaseExceptionGroup):
         problem = (problem.subgroup(StoppedError) or problem).exceptions[0]
     return problem

@@ -1,4 +1,4 @@
-"""The life of a worker's process: its HTTP port, and how signals end it."""
+"""Runs the worker process: opens its HTTP port and handles the signals that stop it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ log = logging.getLogger(__name__)
 
 
 async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) -> None:
-    """Raises ConfigError or HoldfastError if it cannot start. http: None for the default, if that is free."""
+    """Runs the worker until SIGINT or SIGTERM.
+
+    If `http` is None, the default address is used when it is free. Raises ConfigError or HoldfastError if the
+    worker cannot start.
+    """
     logging.getLogger("holdfast").setLevel(logging.WARNING)  # each attempt of a job connects
     host, port = http or DEFAULT_HTTP
     async with contextlib.AsyncExitStack() as stack:
@@ -43,13 +47,13 @@ async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) 
 
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, stop)
-        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # it reads its configuration all the time
+        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # the configuration is reloaded continually
         await asyncio.wait([running])
         if not running.cancelled():
             running.result()
 
 
 def _abandon(worker: WorkerProcess) -> None:
-    """Python would wait for threads that hang. The leases expire, as after a kill."""
+    """Exits immediately, because Python would wait for hung threads. The leases expire, as after a kill."""
     log.error("worker.abandons jobs=%s", ",".join(worker.holders) or "none")
     os._exit(1)

@@ -75,7 +75,10 @@ class _Figures:
         yield self._expiries()
 
     def _expiries(self) -> Metric:
-        """Of each destination, so that a standby worker reports its own certificate too."""
+        """Returns the certificate expiry times for each broker destination.
+
+        They are per destination, so that a standby worker reports its own certificate too.
+        """
         meaning = "When the certificate of a bridge or its broker, or that certificate's CA, expires."
         family = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
         used = {holder.job.destination for holder in self._worker.holders.values() if holder.phase}
@@ -87,7 +90,7 @@ class _Figures:
 
 
 async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitStack) -> None:
-    """Listens until the stack is closed. Raises OSError."""
+    """Starts serving health and metrics until `stack` is closed. Raises OSError if it cannot listen."""
     registry = CollectorRegistry()
     registry.register(_Figures(worker))
     ProcessCollector(registry=registry)

@@ -1,4 +1,4 @@
-"""What the procedures share that create or change a job. They run in the caller's process, not in a worker.
+"""Shared code for the procedures that create or change a job in the caller's own process.
 
 A procedure takes a `Tracker`, and raises ProcedureError or HoldfastError. It needs none of the packages of
 the extra `worker`.
@@ -28,7 +28,7 @@ _UNTRIED: Final = ("waiting", "starting")
 
 
 class ProcedureError(Exception):
-    """A procedure has failed. The message names what it has left, and the next step."""
+    """A procedure has failed. The message says what state it left behind, and what to do next."""
 
     def __init__(self, message: str, cause: HoldfastError | None = None) -> None:
         super().__init__(message)
@@ -36,7 +36,7 @@ class ProcedureError(Exception):
 
 
 class RequestError(ProcedureError):
-    """What was asked for is wrong or unclear."""
+    """The request is invalid or ambiguous."""
 
 
 class ObstacleError(ProcedureError):
@@ -51,21 +51,24 @@ class Tracker:
     """Finds a job, waits for its start, and explains why it does not work.
 
     Attributes:
-        note: gets each sentence about progress, and each warning.
+        note: A callback that receives progress messages and warnings.
     """
 
     def __init__(
         self, client: Client, note: Callable[[str], None], starts_worker: Callable[[], object] = bool
     ) -> None:
-        """starts_worker: whether the cluster starts a worker for its first job, as `holdfast dev` does."""
+        """Creates a tracker for the client's cluster.
+
+        `starts_worker` returns whether the cluster starts a worker for its first job, as `holdfast dev` does.
+        """
         self.client, self.jobs, self.note, self._starts_worker = client, Jobs(client), note, starts_worker
 
     def client_for(self, job: Job) -> Client:
-        """A client of the job's namespace."""
+        """Returns a client for the job's namespace."""
         return client_of(self.client, job.namespace)
 
     async def find(self, name: str, *, kind: str = "") -> Entry:
-        """The job NAMESPACE/NAME, or the only one called NAME."""
+        """Returns the job NAMESPACE/NAME, or the only one called NAME."""
         namespace, _, short = name.rpartition("/")
         known = [each for each in await self.jobs.entries(namespace or None) if kind in {"", each.job.kind}]
         found = [entry for entry in known if entry.job.name == short]
@@ -77,7 +80,10 @@ class Tracker:
         return found[0]
 
     async def predecessor(self, job: Job, *, replace: bool) -> Job | None:
-        """The job that has this one's name, if it may be replaced. None: the name is free."""
+        """Returns the job that this one replaces, or None if the name is free.
+
+        Raises ObstacleError if the existing job may not be replaced.
+        """
         existing = await self.jobs.get(job.namespace, job.name)
         if existing and not (replace and existing.job.kind == job.kind):
             advice = "choose another name"
@@ -113,14 +119,17 @@ class Tracker:
                 return entry
 
     async def restarted(self, job: Job) -> Entry:
-        """As `settled`, after a change of the job. Raises ProcedureError if it fails now."""
+        """Waits until a changed job has been tried again, and raises ProcedureError if it fails."""
         if (entry := await self.settled(job)).phase in FAILING:
             problem = await self.problem_of(entry)
             raise ProcedureError(f"the change is saved, but job {job.path} is {entry.phase}: {problem}")
         return entry
 
     async def pause(self, job: Job, wait_s: float) -> Entry:
-        """Waits until no worker runs the job. If the time is up before, the entry has a holder."""
+        """Pauses the job and waits until no worker runs it.
+
+        After a timeout, the returned entry still has a holder.
+        """
         if not job.paused:
             await self.jobs.change(job, paused=True)
         entry = await self.jobs.wait(job, lambda entry: entry.phase != "pausing", wait_s)
@@ -130,7 +139,10 @@ class Tracker:
 
     @asynccontextmanager
     async def at_rest(self, job: Job, wait_s: float) -> AsyncIterator[Entry]:
-        """Pauses the job for the block, unless it is paused or has stopped. The entry is as from `pause`."""
+        """Keeps the job paused during the block, and yields its entry as `pause` returns it.
+
+        A job that was already paused or stopped is not resumed afterwards.
+        """
         if (entry := await self.jobs.get(job.namespace, job.name)) is None:
             raise ProcedureError(f"job {job.path} was deleted in the meantime")
         if entry.phase == "stopped":
@@ -145,7 +157,7 @@ class Tracker:
                 await self._resume(job)
 
     async def _resume(self, job: Job) -> None:
-        """It ends even if it is cancelled once, as by Ctrl-C."""
+        """Resumes the job, and completes that even if it is cancelled once, as by Ctrl-C."""
         resuming = asyncio.ensure_future(self.jobs.change(job, paused=False))
         try:
             try:
@@ -157,7 +169,10 @@ class Tracker:
             raise UnfinishedError(f"{problem}. {advice}", problem) from None
 
     async def problem_of(self, entry: Entry) -> str:
-        """As `explain`. A worker that the cluster starts gets time for that."""
+        """Returns why the job is not running, or an empty string if nothing is wrong.
+
+        A cluster that starts its own worker is given time to do so.
+        """
         workers = await self.jobs.workers() if entry.phase == "waiting" else []
         is_new = now_ms() < entry.job.created_ms + 1000 * START_S
         if entry.phase == "waiting" and not workers and is_new and self._starts_worker():

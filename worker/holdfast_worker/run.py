@@ -1,4 +1,4 @@
-"""What a kind of job gets from the worker, and how it answers.
+"""The contract between the worker and each kind of job.
 
 A kind is a module with `async def work(run: Run) -> None`. How that call ends decides what happens next:
 
@@ -42,21 +42,21 @@ class StoppedError(Exception):
 
 
 async def _keep_in_memory(_state: dict[str, Any]) -> None:
-    """For tests of a kind, which need no worker."""
+    """Stores nothing, so that tests can run a kind of job without a worker."""
 
 
 @dataclass
 class Run:
-    """One call of a kind's `work`.
+    """The context for one call of a kind's `work`.
 
     Attributes:
-        job: the definition. It does not change during the call.
-        client: for the job's namespace in the worker's cluster. The worker closes it.
-        destination: of the type that kinds.py names.
-        state: what the job has last saved, on any worker. Empty at first.
-        progress: the latest report. None until the first.
-        items: how many items this call has delivered.
-        is_held: whether the lease has time left.
+        job: The job's definition, which does not change during the call.
+        client: A client for the job's namespace in the worker's cluster. The worker closes it.
+        destination: The job's destination, of the type that kinds.py names.
+        state: The state that the job last saved, on any worker. It is empty at first.
+        progress: The latest report, or None until the first one.
+        items: The number of items that this call has delivered.
+        is_held: Returns whether the lease has time left.
     """
 
     job: Job
@@ -69,7 +69,7 @@ class Run:
     is_held: Callable[[], bool] = lambda: True
 
     def settings(self, form: type[Settings]) -> Settings:
-        """The job's settings as a dataclass or a Struct. Raises StoppedError if they do not fit."""
+        """Returns the job's settings as a dataclass or Struct. Raises StoppedError if they do not fit."""
         try:
             return msgspec.convert(self.job.settings, form)
         except msgspec.ValidationError as problem:

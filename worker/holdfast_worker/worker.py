@@ -37,31 +37,38 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.5
 POLL_S_PER_JOB: Final = 0.0001
-"""About five times what a stored job adds to a scan, so thousands of ended ones keep no worker busy."""
+"""The extra polling interval per stored job.
+
+It is about five times what a job adds to a scan, so that thousands of finished jobs do not keep a worker
+busy.
+"""
 ANNOUNCE_S: Final = 1.0
-"""Between the times at which it reads its configuration and its permissions, and reports that it runs."""
+"""How often the worker reloads its configuration and permissions, and announces that it is running."""
 REMEMBERED_MS: Final = 15 * 60_000
-"""For this long after it has died, the cluster reports it as lost."""
+"""How long the cluster reports a worker as lost after it has died."""
 YIELD_S, YIELD_S_MAX = 0.3, 1.0
-"""For each job that it holds, it lets other workers go first."""
+"""The delay before a claim for each job already held, and its cap, so that idle workers go first."""
 FAILED_HERE_S: Final = 2.5
-"""It lets all others go first with a job that has last failed on it."""
+"""The delay before claiming a job that last failed here, so that all other workers go first."""
 RECONNECT_S: Final = 30.0
 
 log = logging.getLogger(__name__)
 
 
 class WorkerProcess:
-    """See the module docstring.
+    """Polls the cluster for jobs, and runs the ones that it can claim.
 
     Attributes:
-        holders: by the paths of their jobs.
-        problem: why it cannot take jobs. Empty: it can.
-        config_problem: why it still uses an earlier configuration.
+        holders: The holder of each job, by the job's path.
+        problem: Why the worker cannot take jobs, or an empty string if it can.
+        config_problem: Why the worker still uses an earlier configuration, or an empty string.
     """
 
     def __init__(self, config: Config, connect: Callable[..., AbstractAsyncContextManager[Client]]) -> None:
-        """connect: `holdfast.connect` with the endpoints and credentials of its cluster."""
+        """Creates a worker.
+
+        `connect` is `holdfast.connect`, bound to the endpoints and credentials of its cluster.
+        """
         self.name = f"{socket.gethostname()}:{os.getpid()}"
         self.holders: dict[str, Holder] = {}
         self.problem, self.config_problem = "it is starting", ""
@@ -75,9 +82,10 @@ class WorkerProcess:
         self._backoff = Backoff()
 
     async def run(self) -> None:
-        """Works until it is cancelled, and then releases its jobs.
+        """Runs jobs until it is cancelled, and then releases them.
 
-        Raises HoldfastError if its settings or credentials are wrong from the start. It outlasts all else.
+        Raises HoldfastError if its settings or credentials are wrong from the start. All other cluster errors
+        are retried.
         """
         has_connected = False
         while True:
@@ -92,7 +100,7 @@ class WorkerProcess:
             await asyncio.sleep(POLL_S)
 
     async def _serve(self, jobs: Jobs) -> None:
-        """Raises HoldfastError if a new client may do better."""
+        """Polls for jobs with one client. Raises HoldfastError if a new client may do better."""
         answered_at, announce_at = time.monotonic(), 0.0
         try:
             while True:
@@ -142,7 +150,7 @@ class WorkerProcess:
         try:
             await jobs.client.put(self._key, msgspec.json.encode(self._me), ttl_ms=REMEMBERED_MS)
             self._set_problem("")
-        except HoldfastError as problem:  # the jobs that it holds continue, and may make room
+        except HoldfastError as problem:  # the jobs that it holds continue, and may free space
             self._set_problem(str(problem))
 
     def _reload(self) -> None:
@@ -164,7 +172,7 @@ class WorkerProcess:
         self.problem = problem
 
     def _follow(self, jobs: Jobs, entries: list[Entry]) -> None:
-        """Leaves the jobs that have changed, and tries to take those that wait."""
+        """Releases the jobs that have changed, and tries to claim the jobs that are waiting."""
         revisions = {entry.job.path: entry.revision for entry in entries}
         for path, holder in self.holders.items():
             if revisions.get(path) != holder.revision:

@@ -1,4 +1,4 @@
-"""Files of keys as people save and export them: which format one has, and the rows in it.
+"""Detects the format of a file of keys, as people save or export it, and reads its rows.
 
 `opening.py` decides the format from the first block, before anything is written. `tables.py` and
 `json_rows.py` read the rows, `columns.py` and `rows.py` turn them into keys, values and times to live.

@@ -13,20 +13,21 @@ from holdfast_cli.files.rows import BadRow, Row
 
 BATCH_ROWS: Final = 1024
 BATCH_BYTES: Final = 4 << 20
-_AHEAD: Final = 2  # batches that are read before the first of them is taken
+_AHEAD: Final = 2  # batches that may be read ahead of the consumer
 _POLL_S: Final = 0.2
 
 Batch = list[Row | BadRow]
 
 
 class _AbandonedError(Exception):
-    """No reader takes the rows any more."""
+    """Raised in the reader thread when nobody consumes the rows any more."""
 
 
 async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
-    """Yields the rows in batches. A batch ends where reading on might block, so rows never wait for others.
+    """Yields the file's rows in batches.
 
-    Raises what reading raises, after the rows before it. Once closed, it reads no more: in `holdfast shell`,
+    A batch ends where the next read might block, so rows never wait for later ones. A read error is raised
+    after the rows that precede it. Closing the generator stops the reading, because in `holdfast shell` any
     further input belongs to the prompt.
     """
     loop = asyncio.get_running_loop()
@@ -38,7 +39,7 @@ async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
         with suppress(RuntimeError):  # the loop was closed by Ctrl-C
             loop.call_soon_threadsafe(ready.put_nowait, item)
 
-    # A daemon: it may be blocked in a read when the command ends.
+    # The thread is a daemon because it may be blocked in a read when the command ends.
     threading.Thread(
         target=_read, args=(file, put, places, closed), name="holdfast load: reader", daemon=True
     ).start()

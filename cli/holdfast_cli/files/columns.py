@@ -1,7 +1,7 @@
-"""The columns of a file of keys: which one holds the key, the value, the time to live.
+"""Finds the columns that hold the key, the value and the time to live in a file of keys.
 
-Names are compared without case, blanks and punctuation, so `TTL (ms)` is `ttl_ms`. Columns that are not
-known are named to the user, and refused if they may be misspelt: a `tll` that is left out would make keys
+Names are compared without case, whitespace and punctuation, so `TTL (ms)` is `ttl_ms`. Unknown columns are
+reported to the user, and are refused if they may be misspelt: ignoring a column `tll` would make the keys
 permanent.
 """
 
@@ -16,7 +16,7 @@ from typing import Final, Generic, Literal, NamedTuple, TypeVar
 from holdfast_cli.files.problems import RowError
 
 Place = TypeVar("Place")
-# What a text that begins with `base64:` is: bytes, this very text, or refused because it may be either.
+# How to read text that begins with `base64:`. It is decoded, kept as it is, or refused as ambiguous.
 Base64Text = Literal["bytes", "text", "refused"]
 Field = Literal["key", "key_b64", "value", "value_b64", "ttl", "ttl_ms"]
 FIELDS: Final[tuple[Field, ...]] = ("key", "key_b64", "value", "value_b64", "ttl", "ttl_ms")
@@ -31,7 +31,7 @@ _NAMES: Final[dict[str, Field]] = {
     "ttlms": "ttl_ms", "ttlmillis": "ttl_ms", "ttlmilliseconds": "ttl_ms", "ttlinms": "ttl_ms",
     "pttl": "ttl_ms",
 }  # fmt: skip
-# They name the key if the other columns are `value` and those that only describe the row.
+# Such a column holds the key if all other columns are known fields or only describe the row.
 _KEY_IF_ALONE: Final = {"name", "path", "parameter", "setting", "property", "variable"}
 _DESCRIPTIONS: Final = {"type", "datatype", "version", "lastmodifieddate", "arn", "description", "comment"}
 # `holdfast scan -o json` prints these beside the fields. They describe the copy that was read.
@@ -62,9 +62,9 @@ _CONSUL: Final = {"key", "value", "flags"}
 
 
 class Columns(NamedTuple, Generic[Place]):
-    """Where the fields of a row are: a position in a table, a name in JSON. None: the file has no such field.
+    """The location of each field in a row: an index in a table, or a name in JSON.
 
-    unknown: the names of the columns that are not used.
+    A location is None if the file has no such field. `unknown` lists the names of the unused columns.
     """
 
     key: Place | None
@@ -77,25 +77,24 @@ class Columns(NamedTuple, Generic[Place]):
     base64_text: Base64Text
 
     def has_key_and_value(self) -> bool:
-        """Whether rows can be loaded at all."""
         return (self.key is not None or self.key_b64 is not None) and (
             self.value is not None or self.value_b64 is not None
         )
 
 
 def plain(name: str) -> str:
-    """A column's name without what people vary: case, blanks, punctuation, full-width letters."""
+    """Normalizes a column name's case and full-width letters, and drops spaces and punctuation."""
     return re.sub(r"[\W_]+", "", unicodedata.normalize("NFKC", name).casefold())
 
 
 def are_names(cells: Sequence[str]) -> bool:
-    """Whether a row of a table has the names of the columns, not data."""
+    """Returns whether a row names a key column and a value column, and so is a header."""
     found = _fields([plain(cell) for cell in cells])
     return bool({"key", "key_b64"} & set(found)) and bool({"value", "value_b64"} & set(found))
 
 
 def may_be_names(cells: Sequence[str]) -> bool:
-    """Whether a row has words that people call such columns by, such as `device_id,setting_value`."""
+    """Returns whether a row looks like a header, such as `device_id,setting_value`."""
     names = [_words(cell.partition("(")[0]) for cell in cells[:2]]
     if len(names) < 2 or not all(names) or re.search("[/:.]", cells[0]):
         return False
@@ -109,7 +108,7 @@ def may_be_names(cells: Sequence[str]) -> bool:
 
 
 def _words(name: str) -> str:
-    """`cacheTtl` and `CACHE_TTL` are `cache ttl`."""
+    """Splits a name into lowercase words: `cacheTtl` and `CACHE_TTL` become `cache ttl`."""
     return re.sub(r"[\W_]+|(?<=[a-z])(?=[A-Z])", " ", name).strip().casefold()
 
 
@@ -117,8 +116,8 @@ def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place
     """Finds the fields among a file's column names. Raises RowError if a name is ambiguous.
 
     Args:
-        names: of all columns.
-        places: where to find each column in a row.
+        names: The names of all columns.
+        places: The location of each column in a row.
     """
     simple = [plain(name) for name in names]
     if set(simple) >= _CONSUL:
@@ -139,7 +138,7 @@ def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place
             found[field] = place
     for name in unknown:
         _refuse_similar(name, fields)
-    # `holdfast scan -o json` prints revisions, and has fields of their own for bytes.
+    # Revisions indicate the output of `holdfast scan -o json`, which has separate fields for bytes.
     base64_text: Base64Text = "text" if "revision" in simple else "refused"
     key, key_b64, value, value_b64, ttl, ttl_ms = (found.get(field) for field in FIELDS)
     return Columns(key, key_b64, value, value_b64, ttl, ttl_ms, tuple(unknown), base64_text)
@@ -157,7 +156,7 @@ def _fields(simple: Sequence[str]) -> list[Field | None]:
 
 
 def _refuse_similar(name: str, fields: Sequence[Field | None]) -> None:
-    """Refuses a column that may be a field which the file lacks otherwise."""
+    """Raises RowError if an unknown column may be an expiry time or a misspelt missing field."""
     short = plain(name)
     if short in _POINTS_IN_TIME:
         raise RowError(

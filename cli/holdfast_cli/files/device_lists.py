@@ -28,19 +28,21 @@ from holdfast_cli.files.rows import BLANKS, BadRow
 
 NAMES_MAX: Final = 10_000_000
 _OPTIONS: Final = TableOptions(is_list=True)
-# JSON, a quoted cell, or the heading of a table for people.
+# Matches JSON, a quoted cell, or the heading of a human-readable table.
 _NO_NAME: Final = re.compile(r"""[{\["].*|DEVICE  .*""")
 _SEPARATOR: Final = re.compile(r"[,;\t|]|  ")
 _ADD_HEADING: Final = "If each line is a name, put a line `device` above them"
 
 Numbered = Iterator[tuple[int, str]]
-"""Names, each with its line."""
+"""Pairs of a line number and a device name."""
 
 
 def names_in(file: Path, problem_of: Callable[[str], str] = lambda _: "") -> list[str]:
-    """Each name once. Raises CommandError.
+    """Returns the distinct device names in a file, or raises CommandError.
 
-    file: - is stdin. problem_of: explains why a name cannot be used.
+    Args:
+        file: The path, or - for stdin.
+        problem_of: Returns the reason why a name cannot be used, or an empty string.
     """
     warn_once = cache(lambda text: note(f"warning: {file}: {text}"))
     try:

@@ -23,13 +23,14 @@ _STRING: Final = r'"(?:[^"\\]|\\.)*"'
 
 
 class Export(NamedTuple):
-    """How to read the export of another product.
+    """Describes how to read the export of another product.
 
     Attributes:
-        name: for people.
-        begins: matches the beginning of such a file.
-        fields: a row's fields as `holdfast scan -o json` names them; None: this is no row of the export.
-        pieces: brings the text into the form of an array.
+        name: The human-readable name of the format.
+        begins: Matches the beginning of such a file.
+        fields: Renames a row's fields to those of `holdfast scan -o json`, or returns None if the row does
+            not belong to this format.
+        pieces: Rewrites the text as a JSON array.
     """
 
     name: str
@@ -38,7 +39,7 @@ class Export(NamedTuple):
     pieces: Callable[[Iterable[str]], Iterable[str]] = iter
 
     def rows(self, found: Iterable[Found], remark: Remark) -> Iterator[Found]:
-        """Renames the fields of the values of an array."""
+        """Yields each element of the array with its fields renamed, or a BadRow."""
         for item in found:
             if isinstance(item, BadRow):
                 yield item
@@ -58,7 +59,7 @@ class Export(NamedTuple):
 
 
 def recognise(text: str) -> Export | None:
-    """The product whose export begins like this, if any."""
+    """Returns the export format that begins with this text, or None."""
     export = next((export for export in _EXPORTS if export.begins.match(text)), None)
     return export if export is not None and all(map(_is_base64, _VALUE.findall(text))) else None
 
@@ -72,14 +73,17 @@ def _is_base64(text: str) -> bool:
 
 
 def _etcd_fields(row: dict[str, Any]) -> dict[str, Any] | None:
-    """The API of etcd leaves out empty values."""
+    """Converts a row from etcd, whose API omits empty values."""
     if not {"key", "mod_revision"} <= row.keys():
         return None
     return {"key_b64": row["key"], "value_b64": row.get("value", ""), "revision": row["mod_revision"]}
 
 
 def _consul_fields(row: dict[str, Any]) -> dict[str, Any] | None:
-    """`consul kv export` and the HTTP API use other capitals. The API writes null for an empty value."""
+    """Converts a row from `consul kv export` or Consul's HTTP API.
+
+    The two capitalize names differently, and the API writes null for an empty value.
+    """
     row = {name.lower(): value for name, value in row.items()}
     if not {"key", "flags", "value"} <= row.keys():
         return None
@@ -87,10 +91,10 @@ def _consul_fields(row: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def _etcd_rows(pieces: Iterable[str]) -> Iterator[str]:
-    """Turns {"header": ..., "kvs": [...], "count": 2} into the array of rows, without holding all of it.
+    """Turns {"header": ..., "kvs": [...], "count": 2} into the array of rows, as a stream.
 
-    What is passed on ends before a row, so neither the head nor the end is cut. Rows contain base64 and
-    numbers, which look like neither.
+    Each yielded chunk ends just before a row, so the text before and after the array is never split. Rows
+    contain only base64 and numbers, which cannot be mistaken for that text.
     """
     text = ""
     for piece in pieces:

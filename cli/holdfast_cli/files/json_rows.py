@@ -39,7 +39,7 @@ _DECODER: Final = json.JSONDecoder(
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
 _BETWEEN_IN_PAGE: Final = re.compile(r"[\s,]*")
 _BETWEEN_FIELDS: Final = re.compile(r"[\s,:\[}]*")
-# A text that ends inside a value fails at its end, or at most one literal before it.
+# Parsing text that ends inside a value fails at its end, or at most one literal before the end.
 _LITERAL: Final = len("false")
 _OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
 _OPENS_ALONE: Final = re.compile(r"\{[ \t]*\r?\n")
@@ -63,17 +63,18 @@ def across_lines(
     pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False,
     decoder: json.JSONDecoder = _DECODER, page: re.Pattern[str] | None = None,
 ) -> Iterator[Found]:  # fmt: skip
-    """Yields the values of arrays, or written one after another, with the lines where they begin.
+    """Yields the elements of arrays, or consecutive values, with the lines where they begin.
 
-    After a mistake, reading continues at the next line that begins with { and is not indented inside the row.
+    After an error, reading resumes at the next line that begins with { and is not indented inside the row.
 
     Args:
-        pieces: the text, cut anywhere.
-        is_all: report an incomplete row at the end.
-        in_object: the array is an object whose { has been replaced. Its names and values alternate.
-        decoder: its hooks may raise RowError.
-        page: matches an object up to the [ of its array of rows. The rows are yielded, and then the object
-            with null in their place.
+        pieces: The text, split at arbitrary positions.
+        is_all: Whether this is the whole text, so that an incomplete last row is an error.
+        in_object: Whether the array is really an object whose { has been replaced. Its names and values then
+            alternate.
+        decoder: The JSON decoder, whose hooks may raise RowError.
+        page: Matches an object up to the [ of its array of rows. The rows are yielded first, and then the
+            object with null in their place.
     """
     reader = _ValueReader(_BETWEEN_FIELDS if in_object else _BETWEEN, decoder, page)
     for piece in pieces:
@@ -84,21 +85,21 @@ def across_lines(
 
 
 class _ValueReader:
-    """Splits JSON text into values. line: of the text that has not been read, from 1."""
+    """Splits JSON text into values incrementally, and tracks line numbers."""
 
     def __init__(
         self, between: re.Pattern[str], decoder: json.JSONDecoder, page: re.Pattern[str] | None
     ) -> None:
         self._between, self._decoder, self._page = between, decoder, page
-        self._page_head = ""  # of the page whose rows are being read
+        self._page_head = ""  # the text before the rows of the current page
         self._text = ""
         self._at = 0
         self._line = 1
-        self._depth = 0  # of arrays around the rows
+        self._depth = 0  # the number of arrays around the rows
         self._column = 0
-        self._waiting: list[str] = []  # pieces that are not in the text yet
-        self._patience = 0  # characters that may wait while an object is open
-        self._open = 0  # objects, at the end of what waits
+        self._waiting: list[str] = []  # chunks not yet appended to the text
+        self._patience = 0  # characters that may still be buffered while an object is open
+        self._open = 0  # objects that are open at the end of the buffered chunks
         self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
 
     def feed(self, piece: str) -> Iterator[Found]:
@@ -142,7 +143,7 @@ class _ValueReader:
                     cause = f"not JSON within {LINE_CHARACTERS_MAX >> 20} Mi characters"
                     yield bad_row(line, RowError(cause, "the row is too long, or is never closed"))
                 end = self._leave_row(problem.pos)
-            except ValueError as problem:  # of a hook
+            except ValueError as problem:  # raised by a decoder hook
                 yield bad_row(line, problem)
                 end = self._leave_row(self._at)
             else:
@@ -167,11 +168,14 @@ class _ValueReader:
             yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
         elif self._depth > 0 or self._page_head:
             yield bad_row(self._line, RowError("the array has no end: the file is cut off"))
-        elif self._depth < 0 and self._page is not None:  # `load` has always taken the rest of an array
+        elif self._depth < 0 and self._page is not None:  # `load` has always accepted the tail of an array
             yield bad_row(self._line, RowError("the array has no beginning: the file is cut off"))
 
     def _leave_row(self, mistake: int) -> int:
-        """Where to read on. In indented JSON, objects that are further right are parts of this row."""
+        """Returns the position at which to resume after a broken row.
+
+        In indented JSON, objects that are indented further belong to that row and are skipped.
+        """
         if not _OPENS_ALONE.match(self._text, self._at):
             return _next_object(self._text, mistake)
         self._resume = re.compile(rf"^[ \t]{{0,{self._column}}}(?:\}}|(?=\{{))", re.MULTILINE)
@@ -198,7 +202,7 @@ class _ValueReader:
 
 
 def _opened(text: str) -> int:
-    """How many more objects begin than end in this text."""
+    """Returns how many more objects begin than end in this text."""
     if "{" not in text and "}" not in text:
         return 0
     bare = _STRING.sub("", text)
@@ -212,7 +216,7 @@ def _may_continue(problem: json.JSONDecodeError) -> bool:
 
 
 def _next_object(text: str, start: int) -> int:
-    """Where the next line begins that begins with {."""
+    """Returns the position of the next line that begins with {, or the end of the text."""
     found = _OBJECT_ON_LINE.search(text, start)
     return found.start() + 1 if found else len(text)
 
@@ -229,7 +233,7 @@ def _not_json(line: int, problem: Exception, text: str) -> BadRow:
 
 
 def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
-    """Yields the rows of `by_line` or `across_lines`."""
+    """Converts the values from `by_line` or `across_lines` to rows."""
     for item in found:
         if isinstance(item, BadRow):
             yield item
@@ -244,7 +248,7 @@ def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
 
 
 def columns_of(fields: Any) -> Columns[str]:
-    """Where the fields of a row are. Raises RowError if the row cannot be loaded."""
+    """Locates the fields of a JSON row. Raises RowError if the row cannot be loaded."""
     if isinstance(fields, RepeatedFields):
         raise fields.error()
     if not isinstance(fields, dict):

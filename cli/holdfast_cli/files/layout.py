@@ -16,7 +16,7 @@ from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow, ttl_of
 from holdfast_cli.files.tables import SEPARATOR_NAMES, Dialect, Table, cells, is_rule
 
-# A row belongs to a table if it has as many cells as most rows. Some may be bad.
+# A separator is plausible if it splits at least this share of the rows. The others may be bad rows.
 _SHARE_MIN: Final = 0.8
 _ROWS_ABOVE_HEADER_MAX: Final = 20
 _COLUMNS_WITHOUT_HEADER: Final = ("key", "value", "ttl")
@@ -31,8 +31,10 @@ Numbered = tuple[int, list[str]]
 class _Reading(NamedTuple):
     """The first rows, split at one separator.
 
-    width: the cells that most rows have. share: of the rows, those with several cells. is_quoted: so is the
-    first cell of the first row.
+    Attributes:
+        width: The most common number of cells in a row.
+        share: The fraction of rows that have several cells.
+        is_quoted: Whether the first cell of the first row is quoted.
     """
 
     dialect: Dialect
@@ -43,20 +45,23 @@ class _Reading(NamedTuple):
 
 
 def is_json(first: str) -> bool:
-    """Whether a file with this first line is JSON. A key of a table may begin with a bracket too."""
+    """Returns whether a file with this first line is JSON.
+
+    A bracket is not enough, because a key in a table may begin with one too.
+    """
     return bool(_JSON_START.match(first))
 
 
 def find_table(
     block: Sequence[str], separator: str | None, header: bool | None, names: Sequence[str] | None
 ) -> Table:
-    """Decides how to read a table. Raises FileError.
+    """Decides how to read a table, or raises FileError.
 
     Args:
-        block: the first lines.
-        separator: from the options.
-        header: whether there is one, from the options.
-        names: of the columns, from the options.
+        block: The first lines of the file.
+        separator: The separator, if the user has given one.
+        header: Whether there is a header, if the user has said so.
+        names: The column names, if the user has given them.
     """
     readings, separator = _readings(block, separator)
     if header is not False:
@@ -73,9 +78,9 @@ def find_table(
 def find_header(
     block: Sequence[str], separator: str | None, is_header: Callable[[Sequence[str]], bool], remedy: str = ""
 ) -> tuple[Dialect, int] | None:
-    """The dialect of a table whose columns are not key and value, and the line of their names.
+    """Returns the dialect and the line number of the row that `is_header` accepts, or None.
 
-    None: there is no such line. Raises FileError, which ends with `remedy` if a row is above that line.
+    Raises FileError, with a message that ends in `remedy`, if a data row precedes that line.
     """
     readings, _ = _readings(block, separator)
     found = [(reading, at) for reading in readings if (at := _header(reading.rows, is_header)) is not None]
@@ -91,7 +96,10 @@ def find_header(
 
 
 def _readings(block: Sequence[str], separator: str | None) -> tuple[list[_Reading], str | None]:
-    """The first rows by each separator that is possible, and the separator if user or file name one."""
+    """Splits the first rows at each candidate separator.
+
+    Also returns the separator that the user or the file has named, if any.
+    """
     hinted = next((at for at, line in enumerate(block[:3]) if _SEPARATOR_HINT.match(line)), None)
     lines = list(block)
     if hinted is not None:  # Excel writes sep=; above the table
@@ -128,7 +136,7 @@ def _header(rows: Sequence[Numbered], is_header: Callable[[Sequence[str]], bool]
 
 
 def _row_above(reading: _Reading, at: int) -> int:
-    """The first line above the header that is no title; 0: none."""
+    """Returns the number of the first line above the header that is not a title, or 0."""
     for line, titles in reading.rows[:at]:
         if sum(map(bool, titles)) > 1 and not _is_title(titles, reading.rows[at][1]):
             return line
@@ -148,7 +156,7 @@ def _below_header(reading: _Reading, at: int, names: Sequence[str] | None) -> Ta
 
 
 def _is_title(row: Sequence[str], below: Sequence[str]) -> bool:
-    """Whether several cells are a comment, a label with its text, or a phrase that contains the separator."""
+    """Returns whether a row is really a comment, a labelled text, or a phrase with the separator."""
     return row[0].startswith("#") or row[0].endswith(":") or (_is_phrase(row) and not _is_phrase(below))
 
 
@@ -183,7 +191,7 @@ def _without_known_header(reading: _Reading, header: bool | None, names: Sequenc
             _refuse_name_of_third_column(line, row)
     dialect, columns = reading.dialect, _columns(line, names)
     if dialect.separator == "\t" and not header and not reading.is_quoted:
-        # As `holdfast scan` prints: text is never quoted, and base64:... are bytes.
+        # `holdfast scan` prints this format: text is never quoted, and base64:... stands for bytes.
         dialect, columns = dialect._replace(has_quotes=False), columns._replace(base64_text="bytes")
     return Table(dialect, columns, max(len(names), 2), line + 1 if header else line)
 
@@ -199,7 +207,10 @@ def _columns(line: int, names: Sequence[str]) -> Columns[int]:
 
 
 def _choose(readings: Sequence[_Reading], separator: str | None) -> _Reading:
-    """The only way to read the rows. A tab is never part of a key, so it wins."""
+    """Returns the only plausible reading, or raises FileError.
+
+    A tab is never part of a key, so it wins over other separators.
+    """
     possible = [reading for reading in readings if reading.width > 1 and reading.share >= _SHARE_MIN]
     tabs = [reading for reading in possible if reading.dialect.separator == "\t"]
     if len(tabs or possible) == 1:
@@ -227,7 +238,7 @@ def _ambiguous(readings: Sequence[_Reading]) -> FileError:
 
 
 def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
-    """Refuses a first row that may be a title or have column names of another kind."""
+    """Raises FileError if the first row may be a title or a header with unknown names."""
     (line, first), others = rows[0], [row for _, row in rows[1:]]
     if not others:
         return
@@ -249,7 +260,7 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
 
 
 def _stands_out(first: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
-    """Whether the first row has only words, where the others have keys of several parts, or numbers."""
+    """Returns whether the first row has only words while the others have compound keys or numbers."""
     names = [cell.strip(BLANKS) for cell in first if cell]
     if not names or not all(map(_WORDS.match, names)):
         return False
@@ -260,7 +271,7 @@ def _stands_out(first: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
 
 
 def _check_third_column(reading: _Reading) -> None:
-    """Without column names, the third cell must be a time to live, and there is no fourth."""
+    """Checks that a headerless table has times to live in its third column, and no fourth column."""
     for line, row in reading.rows:
         filled = len(row) - next((at for at, cell in enumerate(reversed(row)) if cell), len(row))
         if filled > len(_COLUMNS_WITHOUT_HEADER) and reading.width > len(_COLUMNS_WITHOUT_HEADER):
@@ -280,7 +291,10 @@ def _check_third_column(reading: _Reading) -> None:
 
 
 def _refuse_name_of_third_column(line: int, first: Sequence[str]) -> None:
-    """Otherwise the numbers below a header such as `sku,name,price` would become times to live."""
+    """Raises FileError if the third cell of the first row looks like a column name.
+
+    Otherwise the numbers below a header such as `sku,name,price` would become times to live.
+    """
     third = first[2].strip(BLANKS) if len(first) > 2 else ""
     if third[:1].isalpha() and not _is_ttl(third):
         raise FileError(

@@ -1,4 +1,4 @@
-"""What a long transfer shows while it runs: a progress bar on a terminal, and problems as lines above it."""
+"""Shows a progress bar on the terminal during a long transfer, and prints errors above it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class LoadProgress:
     def __init__(
         self, total: int | None, done: Callable[[], int], doing: str = "loading", things: str = "rows"
     ) -> None:
-        """total: what `done` returns at the end. None: not known."""
+        """Prepares the display. `total` is what `done` will return at the end, or None if that is unknown."""
         self._total, self._done, self._doing, self._things = total, done, doing, things
         self._bar: Progress | None = None
         self._began = self._shown = time.monotonic()
@@ -55,7 +55,7 @@ class LoadProgress:
             self._bar = None
 
     def show(self, rows: int) -> None:
-        """Updates the bar, if it is time."""
+        """Updates the bar, at most ten times a second."""
         now = time.monotonic()
         if self._bar is None or now < self._shown + _BETWEEN_UPDATES_S:
             return
@@ -74,7 +74,7 @@ class LoadProgress:
 
 
 def size_of(source: BinaryIO) -> int | None:
-    """The size of a regular file. None: it is a pipe."""
+    """Returns the size of a regular file, or None for a pipe or an empty file."""
     try:
         return os.fstat(source.fileno()).st_size or None
     except (OSError, ValueError):

@@ -18,12 +18,12 @@ from holdfast_cli.files.rows import BLANKS, BadRow, Remark, Row
 
 FIRST_BLOCK_PAUSE_S: Final = 0.25
 FORMATS: Final = ("csv", "json", "jsonl", "tsv")
-# An array, an export of etcd, or an object of the keys of Redis.
+# Matches an array, an etcd export, or an object that holds Redis keys.
 _MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header"|\{\s*"[^"]*("\s*:\s*\{|["\s:]*\Z))')
 
 
 class Asked(NamedTuple):
-    """The user's options for the file. None: to be found out."""
+    """The user's options for reading a file. An option that is None is detected from the content."""
 
     form: str | None = None
     separator: str | None = None
@@ -34,21 +34,24 @@ class Asked(NamedTuple):
 
 
 class Input(Protocol):
-    """What rows are read from: the lines of a file, or a server."""
+    """A source of rows: the lines of a file, or a server."""
 
     def call_before_read(self, function: Callable[[], None], /) -> None:
-        """It is called before each read that might block."""
+        """Registers a function to call before each read that might block."""
 
     def has_more(self, timeout_s: float, /) -> bool:
-        """Whether a read would proceed, after waiting at most this long."""
+        """Waits up to `timeout_s` for input, and returns whether a read would proceed."""
 
     @property
     def bytes_read(self) -> int:
-        """How far it has got. A server counts keys."""
+        """The progress so far, in bytes for a file and in keys for a server."""
 
 
 class OpenFile(NamedTuple):
-    """A file whose format is known. rows can be read once. description: of the format, for people."""
+    """A file whose format is known.
+
+    `rows` can be iterated once, and `description` names the format for the user.
+    """
 
     rows: Iterator[Row | BadRow]
     description: str
@@ -56,12 +59,9 @@ class OpenFile(NamedTuple):
 
 
 def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
-    """Reads the first block and decides. Raises FileError.
+    """Detects the format of a binary file from its first block, or raises FileError.
 
-    Args:
-        file: opened for reading bytes.
-        asked: the user's options.
-        remark: receives what does not prevent loading.
+    `remark` receives the warnings that do not prevent loading.
     """
     lines = TextLines(file, encoding=asked.encoding)
     try:
@@ -96,7 +96,7 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
 
 
 def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey | BadRow], str] | None:
-    """The keys of a dump of Redis, and its description. None: it is no such file."""
+    """Returns the keys and a description of a Redis dump, or None if the file is not one."""
     if asked.form in ("csv", "tsv") or asked.separator or asked.columns or asked.header is not None:
         return None
     head = lines.first_bytes(FIRST_BLOCK_PAUSE_S)
@@ -114,7 +114,7 @@ def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey 
 def _open_json(
     lines: TextLines, block: Sequence[str], first: str, asked: Asked, remark: Remark, encoding: str
 ) -> OpenFile:
-    """Finds out whether each line is a value of its own."""
+    """Opens the file as another product's export, as JSON Lines, or as multi-line JSON."""
     export = exports.recognise("".join(block).lstrip(BLANKS))
     if export is not None:
         lines.read_in_pieces()
@@ -135,7 +135,7 @@ def _open_json(
 
 
 def _is_broken(block: Sequence[str]) -> bool:
-    """Whether the first value has a mistake, rather than being written over several lines."""
+    """Returns whether the first value has a syntax error, rather than just spanning several lines."""
     return isinstance(next(_across(block), None), BadRow)
 
 

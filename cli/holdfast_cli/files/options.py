@@ -1,4 +1,4 @@
-"""The options that set how to read a file. `holdfast load` and `holdfast warm` have the same."""
+"""The options for reading a file, which `holdfast load` and `holdfast warm` share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from holdfast_cli.files.tables import SEPARATOR_NAMES
 
 
 def _separator(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    """The character that a user names. click calls it."""
+    """Converts the value of --separator to a character."""
     if text is None or len(text) == 1:
         return text
     named = {name: sign for sign, name in SEPARATOR_NAMES.items()} | {"\\t": "\t"}
@@ -22,7 +22,7 @@ def _separator(_ctx: click.Context, _parameter: click.Parameter, text: str | Non
 
 
 def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
-    """The name of a text encoding that Python knows. click calls it."""
+    """Validates --encoding, and returns Python's name for the encoding."""
     try:
         return name if name is None else codecs.lookup(name).name
     except LookupError:
@@ -32,7 +32,6 @@ def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None
 
 
 def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
-    """The names of the columns in order. click calls it."""
     return None if names is None else tuple(names.split(","))
 
 
@@ -65,7 +64,7 @@ _OPTIONS = (
 
 
 def file_options(function: Function) -> Function:
-    """Adds them to a command, which receives them by the names of the fields of `Asked`."""
+    """Adds the file options to a command, under the names of the fields of `Asked`."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function

@@ -1,4 +1,4 @@
-"""What is wrong or remarkable in a file, counted by cause: one cause is reported once, not per row."""
+"""Errors and warnings about a file, grouped by cause so that they are not repeated for every row."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from collections.abc import Callable
 SHOWN_PER_CAUSE = 3
 
 
-# Why there is no name of a field in JSON, by what is there instead.
+# The cause of a missing field name in JSON, by the character that stands in its place.
 _NO_NAME = {"}": "a comma too many", "'": "text needs double quotes"}
-# What other languages allow, by how it begins.
+# Hints for syntax from other languages, by its first characters.
 _FOREIGN = {
     ("//", "/*", "#"): "JSON has no comments",
     ("```", "~~~"): "remove the Markdown fence",
@@ -19,7 +19,7 @@ _FOREIGN = {
     ("'", "\u201c", "\u201d"): "text needs straight double quotes",
     ("True", "False", "None"): "write true, false or null",
 }
-# By how the message of Python's parser begins.
+# Explanations for the messages of Python's parser, by their first words.
 _CAUSES = {
     "Unterminated string": "a double quote is never closed",
     "Extra data": "more follows the end of the value",
@@ -33,15 +33,14 @@ _CAUSES = {
 
 
 class FileError(ValueError):
-    """The file cannot be loaded. Nothing of it has been written. The message names line, cause and remedy."""
+    """The file cannot be loaded, and none of it has been written.
+
+    The message gives the line, the cause and the remedy.
+    """
 
 
 class RowError(ValueError):
-    """A row that cannot be loaded.
-
-    Attributes:
-        cause: the same for all rows with this fault.
-    """
+    """A row cannot be loaded. `cause` is the part of the message that all rows with this error share."""
 
     def __init__(self, cause: str, detail: str = "") -> None:
         super().__init__(f"{cause}: {detail}" if detail else cause)
@@ -49,11 +48,11 @@ class RowError(ValueError):
 
 
 class Problems:
-    """Reports the first lines of each cause, and counts the others.
+    """Reports the first few rows with each cause, and counts the others.
 
     Attributes:
-        counts: rows by cause.
-        unit: what the number of a row counts.
+        counts: The number of rows with each cause.
+        unit: The word that precedes a row's number in messages, such as "line".
     """
 
     def __init__(
@@ -69,14 +68,14 @@ class Problems:
         return f"<Problems {dict(self.counts)}>"
 
     def add(self, line: int, cause: str, text: str) -> None:
-        """Counts a row. `text` is reported unless the cause is known by now."""
+        """Counts a row, and reports `text` if the row is among the first with this cause."""
         self.counts[cause] += 1
         self._last[cause] = line
         if self.counts[cause] <= self._shown:
             self._report(f"{self.unit} {line}: {text}")
 
     def finish(self) -> None:
-        """Reports how often each cause occurred, if that has not been shown."""
+        """Reports how many more rows had each cause than were shown."""
         for cause, count in self.counts.items():
             if count > self._shown:
                 more = count - self._shown
@@ -86,7 +85,7 @@ class Problems:
 
 
 def cause_of(problem: json.JSONDecodeError) -> str:
-    """Why a text is not JSON, in the words of its author."""
+    """Explains a JSON syntax error in terms that the text's author will understand."""
     there = problem.doc[problem.pos : problem.pos + 1]
     if not there and problem.doc.strip():
         return "it ends too early"

@@ -33,7 +33,7 @@ class Repeats:
             self._lines[part].append(line & 0xFFFFFFFF)
 
     def find(self) -> tuple[int, int, int]:
-        """How many rows were replaced by a later one with the same key, and the first two such lines."""
+        """Returns how many rows a later duplicate replaced, and the line numbers of one such pair."""
         count, first, second = 0, 0, 0
         for hashes, lines in zip(self._hashes, self._lines, strict=True):
             replaced = len(hashes) - len(set(hashes))

@@ -1,4 +1,4 @@
-"""One row of a file becomes a key, a value and a time to live.
+"""Converts one row of a file to a key, a value and a time to live.
 
 Invariant: every row gives a `Row`, or a `BadRow` with the reason. The SDK's limits are checked here, without
 a round trip.
@@ -34,9 +34,13 @@ BLANKS: Final = (
 
 
 class Row(NamedTuple):
-    """One key to write. ttl_ms None: it does not expire. line: where the row begins, from 1.
+    """One key to write.
 
-    expires_ms: the deadline from which ttl_ms was computed, since 1970. None: ttl_ms counts from the write.
+    Attributes:
+        line: The line where the row begins, counted from 1.
+        ttl_ms: The time to live, or None if the key does not expire.
+        expires_ms: The deadline, in ms since 1970, from which `ttl_ms` was computed, or None if `ttl_ms`
+            counts from the write.
     """
 
     line: int
@@ -47,7 +51,7 @@ class Row(NamedTuple):
 
 
 class BadRow(NamedTuple):
-    """A row that cannot be loaded. cause: the same for all rows with this fault."""
+    """A row that cannot be loaded. `cause` is the same for all rows with this kind of error."""
 
     line: int
     problem: str
@@ -64,27 +68,27 @@ class RepeatedFields(dict[str, Any]):
     """A JSON object that has a field twice. `json` alone would silently take the last one."""
 
     def error(self) -> RowError:
-        """For callers that need the object."""
+        """Returns the error to raise when the object is actually used."""
         return RowError("an object has a field twice", f"its fields are {', '.join(self)}"[:80])
 
 
 def fields_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """The fields of a JSON object; a `RepeatedFields` if one is given twice."""
+    """Builds a JSON object, as a `RepeatedFields` if a name occurs twice."""
     fields = dict(pairs)
     return fields if len(fields) == len(pairs) else RepeatedFields(fields)
 
 
 Remark = Callable[[int, str, str], None]
-"""Reports something that does not prevent loading: line, cause, text."""
+"""A callback that receives the line, cause and text of a warning."""
 
 
 def bad_row(line: int, problem: Exception) -> BadRow:
-    """The row in which this was raised."""
+    """Converts an exception to a BadRow."""
     return BadRow(line, str(problem), problem.cause if isinstance(problem, RowError) else str(problem))
 
 
 def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
-    """Text as bytes. Raises RowError."""
+    """Encodes text as UTF-8, treating `base64:` as `base64_text` says, or raises RowError."""
     if text.startswith(BASE64) and base64_text != "text":
         if base64_text == "bytes":
             return decode_base64(text[len(BASE64) :], field)
@@ -99,7 +103,7 @@ def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
 
 
 def decode_base64(text: Any, field: str) -> bytes:
-    """Raises RowError."""
+    """Decodes strict base64, or raises a RowError that names `field`."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, TypeError, ValueError):
@@ -107,7 +111,7 @@ def decode_base64(text: Any, field: str) -> bytes:
 
 
 def check_sizes(key: bytes, value: bytes) -> None:
-    """Raises RowError."""
+    """Raises RowError if the key is empty, or if the key or the value is too large."""
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         if not key:
             raise RowError("the key is empty")
@@ -118,7 +122,7 @@ def check_sizes(key: bytes, value: bytes) -> None:
 
 @lru_cache(4096)
 def ttl_of(text: str) -> int | None:
-    """A time to live as people write it: seconds, 1h30m, never. None: the key does not expire."""
+    """Parses a time to live such as 90, 1h30m or never. Returns milliseconds, or None for never."""
     if text.strip(BLANKS) == "-1":  # as Redis spells it
         return None
     try:
@@ -132,7 +136,7 @@ def ttl_of(text: str) -> int | None:
 
 @lru_cache(4096)
 def ttl_ms_of(text: str) -> int | None:
-    """A time to live in milliseconds, as `holdfast scan -o json` prints it. 0 and Redis's -1 mean never."""
+    """Parses a time to live in milliseconds. Returns None for 0 and Redis's -1, which mean never."""
     try:
         number = int(text)
     except ValueError:
@@ -141,12 +145,12 @@ def ttl_ms_of(text: str) -> int | None:
         return None
     if number < 0:
         raise RowError("ttl_ms: must not be negative", text)
-    # A copied key that was about to expire has less than the least time that can be set.
+    # A copied key that was about to expire may have less than the minimum time to live.
     return ttl_of(f"{max(number, TTL_MS_MIN)}ms")
 
 
 def json_text(value: Any) -> str:
-    """A JSON value that is not a string, as it is stored: compact, with the digits that the file has."""
+    """Serializes a JSON value compactly, keeping numbers exactly as the file has them."""
     if isinstance(value, Number):
         return str(value)
     if isinstance(value, str):

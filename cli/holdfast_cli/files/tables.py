@@ -30,12 +30,12 @@ from holdfast_cli.files.rows import (
     ttl_of,
 )
 
-# Above 1 MiB in base64, the longest legal cell.
+# The longest legal cell is 1 MiB in base64, which is a little less than this.
 CELL_CHARACTERS_MAX: Final = 3 << 19
 
 SEPARATOR_NAMES: Final = {",": "comma", ";": "semicolon", "\t": "tab", "|": "pipe"}
 
-# Below the column names of a table for people.
+# Matches the rule below the header of a human-readable table.
 _RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
 
 TOTAL: Final = re.compile(r"(totals?|grand total|subtotal|sum|summe|gesamt) ?:?( \(?\d.*)?\Z", re.IGNORECASE)
@@ -48,10 +48,12 @@ _THOUSANDS: Final = re.compile(r"\s*[0-9]{1,3}(\.[0-9]{3})+\s*\Z")
 
 
 class Dialect(NamedTuple):
-    """How lines are split into cells.
+    """The rules for splitting lines into cells.
 
-    skips_spaces: a space follows each separator. is_aligned: a space is also before each, as in tables for
-    people. has_quotes: cells may be quoted, and then contain separators and line breaks.
+    Attributes:
+        skips_spaces: Whether a space follows each separator.
+        is_aligned: Whether a space also precedes each separator, as in human-readable tables.
+        has_quotes: Whether cells may be quoted, and then contain separators and line breaks.
     """
 
     separator: str
@@ -61,9 +63,11 @@ class Dialect(NamedTuple):
 
 
 class Table(NamedTuple):
-    """How to read a table. first_line: of the rows, from 1; what is above them is skipped.
+    """The layout of a table.
 
-    header: the plain names of the columns, if the file gave them.
+    Attributes:
+        first_line: The line of the first data row, counted from 1. Earlier lines are skipped.
+        header: The normalized column names, if the file has them.
     """
 
     dialect: Dialect
@@ -135,11 +139,11 @@ def _quote_error(problem: str, line: int, taken: list[str]) -> RowError:
 
 
 def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
-    """Which of the lines in a row of several lines looks like a row itself. 0: none does.
+    """Returns the index of the first line in a multi-line row that looks like a row itself, or 0.
 
-    Such a line begins with a key of several parts, as this row does. Or all lines between the quotes begin
-    with one word and a separator. Or each line has all the cells of a row. A space after the separator is a
-    sign of prose, unless this row has one too.
+    There are three indications: the line begins with a compound key like this row's, all lines between the
+    quotes begin with one word and a separator, or every line has a full set of cells. A space after the
+    separator suggests prose, unless this row has one too.
     """
     sign = re.escape(separator)
     key = next((cell for cell in row if cell), "")
@@ -186,14 +190,17 @@ def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[R
 
 
 def _is_header(row: list[str], table: Table) -> bool:
-    """Whether the header of another file follows, which was joined to the first."""
-    if not any(map(_VALUE_NAME.match, row)):  # spares most rows the rest
+    """Returns whether the row is the header of another file that was appended to the first."""
+    if not any(map(_VALUE_NAME.match, row)):  # a cheap check that rules out most rows
         return False
     return are_names([cell for cell in row if plain(cell) in table.header])
 
 
 def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Table:
-    """Raises TextFileError, because no row below a header that is not understood can be read."""
+    """Returns the layout for the rows below a repeated header.
+
+    An invalid header raises TextFileError, because no row below it can be read.
+    """
     try:
         columns = find_columns(names, range(len(names)))
     except RowError as problem:
@@ -205,7 +212,7 @@ def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Ta
 
 
 def is_rule(row: list[str]) -> bool:
-    """Whether the row is only the line below the column names of a table for people."""
+    """Returns whether the row is just the rule below the header of a human-readable table."""
     return all(_RULE.match(cell.strip(BLANKS)) for cell in row)
 
 
@@ -219,7 +226,7 @@ def _refuse_quotes(row: list[str]) -> None:
 
 
 def _fitted(row: list[str], width: int, table: Table) -> list[str]:
-    """The row with as many cells as there are columns. Empty cells at its end may be missing."""
+    """Fits a row to the table's width by adding or dropping empty cells at its end."""
     separator = table.dialect.separator
     name = SEPARATOR_NAMES.get(separator, separator)
     if len(row) > width:
@@ -312,7 +319,7 @@ def _remark_export(line: int, cell: str, remark: Remark) -> None:
 
 
 def _ttl_of(cell: str) -> int | None:
-    """A time to live in a table, where a point may separate thousands."""
+    """Parses a time to live, and refuses it if its point may be a thousands separator."""
     if _THOUSANDS.match(cell):
         raise RowError(
             "ttl: the point may separate thousands or decimals", f"{cell!r}: add a unit, such as s"
@@ -327,7 +334,7 @@ def _only(text: bytes, coded: bytes, field: str) -> bytes:
 
 
 def undecoded_line(lines: Iterable[str], encoding: str) -> str | None:
-    """The first of these lines that is not text, described with its number. None: all are text."""
+    """Returns an error message for the first line that could not be decoded, or None."""
     for number, line in enumerate(lines, 1):
         problem = undecoded(line, encoding)
         if problem is not None:

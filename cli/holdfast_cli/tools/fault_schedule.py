@@ -16,7 +16,10 @@ from typing import Final, NamedTuple
 
 
 class Kind(NamedTuple):
-    """A kind of fault, which lasts shortest_s to longest_s. is_minority: a majority stays up."""
+    """A kind of fault, with the range of its duration.
+
+    `is_minority` is True if a majority of the nodes stays up.
+    """
 
     name: str
     shortest_s: float
@@ -30,7 +33,10 @@ RESHAPE: Final = Kind("reshape", 1, 5, True)
 
 
 class Planned(NamedTuple):
-    """One scheduled fault, in seconds from the start of the run. seed: for the nemesis' random choices."""
+    """One scheduled fault, in seconds from the start of the run.
+
+    `seed` drives the fault's own random choices.
+    """
 
     name: str
     begin_s: float
@@ -39,13 +45,13 @@ class Planned(NamedTuple):
 
 
 class Times(NamedTuple):
-    """The times of a schedule, in seconds.
+    """The timing of a schedule, in seconds.
 
     Attributes:
-        length: of the run.
-        interval: average time between the starts of two faults.
-        lead: time without faults at the start.
-        tail: time without faults at the end.
+        length: The duration of the run.
+        interval: The average time between the starts of two faults.
+        lead: The time without faults at the start.
+        tail: The time without faults at the end.
     """
 
     length: float
@@ -57,13 +63,10 @@ class Times(NamedTuple):
 def plan(
     rng: random.Random, nemeses: Sequence[Kind], times: Times, *, side_by_side: int = 1
 ) -> tuple[Planned, ...]:
-    """The faults in order. Each nemesis begins at least once if the time allows it.
+    """Returns a random schedule of faults, in order of their start.
 
-    Args:
-        rng: seeded.
-        nemeses: the kinds of faults; none: an empty schedule.
-        times: of the run.
-        side_by_side: maximum number of concurrent faults.
+    Each kind in `nemeses` occurs at least once if time allows, and at most `side_by_side` faults run
+    concurrently.
     """
     last_s = times.length - times.tail
     found: list[Planned] = []

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Stored(NamedTuple):
-    """The job of a mirror."""
+    """A mirror's stored job, with its decoded settings."""
 
     entry: Entry
     settings: Settings
@@ -30,7 +30,10 @@ class Clusters:
     """This cluster, and the sources that a command needs. Each is connected once."""
 
     def __init__(self, tracker: Tracker, connect: Callable[[str], Coroutine[Any, Any, Client]]) -> None:
-        """connect: gives a client of the source of this name, or raises RequestError for an unknown name."""
+        """Checks this cluster's feature level, and prepares to connect to sources on demand.
+
+        `connect` returns a client for the named source, or raises RequestError if the name is unknown.
+        """
         self.tracker, self.jobs, self.note = tracker, tracker.jobs, tracker.note
         self._here, self._client_of = Side(tracker.client), connect
         check_level(self._here, "this cluster")
@@ -40,7 +43,10 @@ class Clusters:
         return self._here.of(namespace)
 
     async def source(self, name: str, namespace: str) -> Side:
-        """Raises HoldfastError, RequestError."""
+        """Returns a namespace of the named source, connecting on first use.
+
+        Raises HoldfastError or RequestError on failure.
+        """
         if name not in self._sources:
             self._sources[name] = asyncio.create_task(self._connect(name))
         return (await self._sources[name]).of(namespace)
@@ -53,7 +59,7 @@ class Clusters:
             raise
 
     async def job(self, namespace: str) -> Stored | None:
-        """None: the namespace has no job of a mirror that can be read."""
+        """Returns the namespace's mirror job, or None if there is none or its settings are invalid."""
         entry = await self.jobs.get(namespace, KIND)
         if entry is None or entry.job.kind != KIND:
             return None
@@ -64,7 +70,7 @@ class Clusters:
 
 
 def check_level(side: Side, which: str) -> None:
-    """Raises ObstacleError."""
+    """Raises ObstacleError if the cluster's feature level is too low for mirrors."""
     if (level := cluster_of(side.client).feature_level) < LEVEL:
         raise refusal(
             f"{which} ({side.peer}) is at feature level {level}, and a mirror needs {LEVEL}: upgrade its"
@@ -73,7 +79,7 @@ def check_level(side: Side, which: str) -> None:
 
 
 async def for_all(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Runs them at the same time, each to its end. Then raises the first exception."""
+    """Runs all calls concurrently to completion, then returns their results or raises the first error."""
     tasks = [asyncio.create_task(call) for call in calls]
     await asyncio.gather(*tasks, return_exceptions=True)
     return [task.result() for task in tasks]

@@ -25,7 +25,7 @@ class Deleted(NamedTuple):
 
 
 def detached_advice(name: str) -> str:
-    """For a copy that follows no source."""
+    """Returns the advice to print for a copy that no longer follows a source."""
     return (
         f"It refuses writes until `holdfast mirror promote {name} --force`. To follow again: `holdfast mirror"
         f" create {name} --from SOURCE --overwrite`"
@@ -35,13 +35,17 @@ def detached_advice(name: str) -> str:
 async def delete(
     clusters: Clusters, names: tuple[str, ...], source: str | None, *, force: bool
 ) -> list[Deleted]:
-    """source: its name, if not as at the creation. force: even without the other side."""
+    """Ends the mirrors of these namespaces.
+
+    `source` overrides the source's name that was given at creation. With `force`, a mirror is deleted even
+    without the other side.
+    """
     found = []
     for name in names:
         ours, stored = await clusters.here(name).describe() or Namespace(name=name), await clusters.job(name)
         if stored is None or (force and _queues(ours) and ours.mirror.role != Role.ROLE_SUPERSEDED):
             _check_is_source(ours, force=force)
-            stored = None  # it is from before this side became the source
+            stored = None  # the job dates from before this side became the source
         found.append((ours, stored))
     return [
         await (
@@ -118,7 +122,10 @@ def _is_copy(ours: Namespace) -> bool:
 
 
 async def _release(clusters: Clusters, source: Side, ours: Namespace, stored: Stored) -> bool:
-    """Returns whether it has dropped the queue."""
+    """Pauses the job and detaches the source from the mirror.
+
+    Returns whether the source's queue was dropped.
+    """
     job, settings, name = stored.entry.job, stored.settings, ours.name
     found = await source.describe()
     is_ours = found is not None and found.mirror.peer == settings.successor

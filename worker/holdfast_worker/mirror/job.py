@@ -1,4 +1,4 @@
-"""The life of a mirror's job: it follows the source, and after a promotion names its successor to it.
+"""Runs a mirror's job, which follows the source and, after a promotion, fences the old primary.
 
 Invariant: it follows only the consumer that `holdfast mirror create` made. A source that has lost its past
 stops the job, and the mirror keeps its keys until an operator decides which side is right.
@@ -24,20 +24,23 @@ from holdfast_worker.run import RetryError, Run, StoppedError
 
 CHECK_S: Final = 0.5
 CHECK_BEATS: Final = 3
-"""A check costs a log entry in each shard of the mirror, as a beat does."""
+"""The heartbeats between two checks.
+
+Like a heartbeat, a check costs a log entry in each shard of the mirror.
+"""
 FIGURES_S: Final = 5.0
-"""The statistics of a queue may show a copy for this long after its end."""
+"""How long a queue's stats may still show a copy after it has finished."""
 TELL_S: Final = 0.25
 CONNECT_S: Final = 3.0
 RENEW_S: Final = 1.0
 RENEWALS: Final = 6
-"""In the time after which the source would refuse writes."""
+"""The number of lease renewals within the time after which the source would refuse writes."""
 _PROMOTED: Final = (Role.ROLE_PROMOTING, Role.ROLE_PROMOTED)
 _SOURCE: Final = (Role.ROLE_LEASED, Role.ROLE_SUPERSEDED)
 
 
 async def work(run: Run) -> None:
-    """See run.py."""
+    """Runs one attempt of a mirror job, under the contract in run.py."""
     await _Job(run).work()
 
 
@@ -67,7 +70,7 @@ class _Job:
     # ---- following ----
 
     async def _is_following(self) -> bool:
-        """False: it was promoted. Raises StoppedError if it is neither."""
+        """Returns True if the mirror follows and False if it was promoted, or else raises StoppedError."""
         found = await self._mirror.describe()
         return self._follows(found.mirror if found else types_pb2.Mirror())
 
@@ -89,7 +92,7 @@ class _Job:
         return True
 
     async def _follow(self, source: Side) -> None:
-        """Returns when the mirror is promoted."""
+        """Follows the source until the mirror is promoted."""
         pages = Pages(source, self._mirror, self._settings.pinned, self._run.count)
         pace = await self._check(source, pages)
         while pace is not None:
@@ -110,13 +113,16 @@ class _Job:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _watch(self, source: Side, pages: Pages, pace: Pace) -> Pace | None:
-        """Returns the next pace."""
+        """Checks both sides until the pace changes, and returns the new pace, or None after a promotion."""
         while (wanted := await self._check(source, pages)) == pace:  # noqa: ASYNC110 - nodes announce nothing
             await asyncio.sleep(max(CHECK_S, CHECK_BEATS * pace.beat_s))
         return wanted
 
     async def _check(self, source: Side, pages: Pages) -> Pace | None:
-        """Compares both sides, copies the settings and reports. None: the mirror is promoted."""
+        """Compares both sides, copies the source's settings, and reports progress.
+
+        Returns the pace at which to follow, or None if the mirror was promoted.
+        """
         theirs, ours = await source.describe(), await self._mirror.describe()
         if not self._follows(ours.mirror if ours else types_pb2.Mirror()):
             return None
@@ -129,7 +135,7 @@ class _Job:
             and is_leased
             and not any(each.name == self._settings.consumer for each in theirs.consumers)
         ):
-            await source.set_successor("")  # it has ended the mirror, so nothing would renew its lease
+            await source.set_successor("")  # the mirror was ended there, so nothing would renew the lease
         consumer = self._checked_consumer(source, theirs)
         assert ours is not None, "it follows"
         assert theirs is not None, "it has the consumer"
@@ -152,7 +158,10 @@ class _Job:
     def _report(
         self, source: Namespace, backlog: Backlog, status: MirrorsStatusResponse | None, problem: str
     ) -> None:
-        """While neither side reports whether the copy has ended, it stays as it was."""
+        """Reports the job's progress.
+
+        If neither side says whether the copy has finished, the previous state is kept.
+        """
         lag, left = lag_s(status) if status else None, backlog.uncopied_keys
         if status is not None or backlog.copying_shards is not None:
             self._is_copying = bool(backlog.copying_shards) or (status is not None and lag is None)
@@ -168,7 +177,7 @@ class _Job:
         )
 
     def _overflow(self, is_copied_again: bool) -> str:
-        """Why a mirror that was complete is being copied. Empty: it is not."""
+        """Returns a warning if a complete mirror is being copied again, or else an empty string."""
         now = time.monotonic()
         self._copied_again_at = min(self._copied_again_at, now) if is_copied_again else math.inf
         if now < self._copied_again_at + FIGURES_S:
@@ -179,7 +188,7 @@ class _Job:
         )
 
     def _fenced(self, source: types_pb2.Mirror) -> str:
-        """Why the source takes no writes. Empty: it does."""
+        """Returns why the source refuses writes, or an empty string if it accepts them."""
         if source.role != Role.ROLE_SUPERSEDED:
             return ""
         namespace = self._mirror.namespace
@@ -192,7 +201,10 @@ class _Job:
         )
 
     def _checked_consumer(self, source: Side, found: placement_pb2.Namespace | None) -> types_pb2.Consumer:
-        """Raises StoppedError unless the source is the one that was copied, with all its changes."""
+        """Returns the mirror's consumer at the source.
+
+        Raises StoppedError or RetryError unless the source is the one that was copied, with all its changes.
+        """
         settings, namespace = self._settings, self._mirror.namespace
         if source.cluster_id != settings.cluster_id:
             cause = (
@@ -220,7 +232,7 @@ class _Job:
         )
 
     async def _renew(self, source: Side, pages: Pages) -> None:
-        """Lets a source that fences itself continue. It never returns."""
+        """Keeps renewing the lease of a source that would otherwise fence itself. Never returns."""
         settings, is_leased, lifted_ms = self._settings, False, 0
         if not settings.fence_after_ms:
             await asyncio.Event().wait()
@@ -241,12 +253,15 @@ class _Job:
     # ---- after the promotion ----
 
     async def _tell_of_successor(self) -> str:
-        """Makes the old primary refuse writes. Returns why that has to wait; empty: it is done."""
+        """Makes the old primary refuse writes.
+
+        Returns why that has to wait, or an empty string when it is done.
+        """
         try:
             namespace = self._mirror.namespace
             async with self._destination.connect(namespace=namespace, timeout_s=CONNECT_S) as client:
                 ours = await self._mirror.describe()
-                if ours is None or ours.mirror.role not in _PROMOTED:  # the way back has begun
+                if ours is None or ours.mirror.role not in _PROMOTED:  # the failback has begun
                     return ""
                 return await fence_old_primary(Side(client), self._mirror, self._settings)
         except HoldfastError as problem:
@@ -254,7 +269,11 @@ class _Job:
 
 
 async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> str:
-    """Returns why it cannot be fenced yet; empty: it needs nothing more. Raises HoldfastError."""
+    """Fences the old primary if that is still needed.
+
+    Returns why it cannot be fenced yet, or an empty string when nothing is left to do. Raises HoldfastError
+    if a call fails.
+    """
     found = await source.describe()
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror):
         return f"the old primary's address now leads to cluster {source.peer}"
@@ -268,15 +287,15 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
             f"the old primary has deleted {source.namespace}, and another namespace has its name. If nothing"
             f" writes there in place of this one, run `holdfast mirror delete {source.namespace}` here"
         )
-    # With a role but without the consumer, the way back has begun, and it may be the primary again.
+    # If it has a role but not the consumer, the failback has begun, and it may be the primary again.
     if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
         await source.set_successor(settings.successor)
     return ""
 
 
 def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:
-    """The fields of a SetNamespace that gives the mirror all settings of its source but the replicas."""
-    # The budget is that of one shard. With fewer shards, a promoted mirror would evict keys that fitted.
+    """Returns the SetNamespace fields that copy the source's settings, except replicas, to the mirror."""
+    # The budget is per shard. With fewer shards, a promoted mirror would evict keys that fitted before.
     budget_bytes = max(source.budget_bytes, source.budget_bytes * source.shards // max(mirror.shards, 1))
     wanted = {"budget_bytes": budget_bytes, "eviction": source.eviction, "strict_ttl": source.strict_ttl}
     wanted |= {"leases": source.leases, "uncompressed": source.uncompressed}

@@ -33,17 +33,22 @@ BEAT_S: Final = (0.15, 1.0)
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
 SWEEP_REST: Final = 9
-"""So a full mirror takes the pages that do not fit for a tenth of the time at most."""
+"""The pause after a sweep, as a multiple of its duration.
+
+A full mirror therefore spends at most a tenth of its time on sweeps.
+"""
 SWEEP_REST_S_MAX: Final = 30.0
-"""But a sweep may have been slow only because it met an outage."""
+"""The longest pause after a sweep, which may have been slow only because of an outage."""
 
 
 class Pace(NamedTuple):
-    """How a namespace is followed. Each page costs a log entry on both sides, so many shards go slower.
+    """How often a namespace is polled.
+
+    Each page costs a log entry on both sides, so more shards mean a slower pace.
 
     Attributes:
-        round_s: the shortest round of a range.
-        beat_s: how often the mirror learns that a range has not changed.
+        round_s: The minimum duration of one round over a range.
+        beat_s: How often the mirror is told that a range has not changed.
     """
 
     round_s: float
@@ -51,7 +56,10 @@ class Pace(NamedTuple):
 
     @classmethod
     def of(cls, source: placement_pb2.Namespace) -> Pace:
-        """Shards count in powers of two, so the pace seldom changes."""
+        """Returns the pace for a namespace.
+
+        The shard count is rounded up to a power of two, so that the pace seldom changes.
+        """
         shards = 1 << (max(source.shards, 1) - 1).bit_length()
         spread_s = shards / PAGES_A_SECOND
         return cls(_within(spread_s, *ROUND_S), _within(spread_s, *BEAT_S))
@@ -62,11 +70,11 @@ def _within(value: float, least: float, most: float) -> float:
 
 
 class Pages:
-    """See the module docstring.
+    """Transfers pages of changes from a source to its mirror.
 
     Attributes:
-        complete_ms: the source's time of the latest page that the mirror has applied.
-        problems: why pages wait, by their first place.
+        complete_ms: The source's time of the latest page that the mirror has applied.
+        problems: The reason why each blocked page is waiting, by its first place.
     """
 
     def __init__(
@@ -84,11 +92,14 @@ class Pages:
         self._rounds: dict[bytes, float] = {}
 
     async def drain(self) -> None:
-        """Applies all that the source has acknowledged before this call. Raises HoldfastError."""
+        """Applies every change that the source acknowledged before this call, or raises HoldfastError."""
         await self._run(self._apply, once=True)
 
     async def follow(self, pace: Pace) -> None:
-        """Runs until it is cancelled, and outlasts outages. Raises HoldfastError."""
+        """Applies changes until it is cancelled.
+
+        Outages are retried, and other failures raise HoldfastError.
+        """
 
         async def handle(page: ChangePage) -> None:
             if page.changes or page.is_copy or self._is_beat_due(page, pace.beat_s):
@@ -118,7 +129,7 @@ class Pages:
         return True
 
     async def _insist(self, page: ChangePage) -> None:
-        """Waits for a shard that is down or full. Other ranges continue."""
+        """Applies a page, and retries while its shard is down or full. Other ranges continue meanwhile."""
         try:
             for attempt in count(1):
                 try:
@@ -134,7 +145,10 @@ class Pages:
             self.problems.pop(page.start, None)
 
     async def _sweep(self) -> None:
-        """Applies each page that fits. The deletions that make room may be behind one that does not."""
+        """Applies every queued page that fits.
+
+        Deletions that would free space may be queued behind a page that does not fit.
+        """
         changes, start, began = self._source.client.changes, b"", time.monotonic()
         self._sweep_at = math.inf
         try:
@@ -146,7 +160,7 @@ class Pages:
                 if not (start := page.next):
                     return
         except HoldfastError:
-            return  # the page that waits will meet it too
+            return  # the blocked page will run into the same error
         finally:
             now = time.monotonic()
             self._sweep_at = now + min(SWEEP_REST * (now - began), SWEEP_REST_S_MAX)
@@ -158,5 +172,8 @@ class Pages:
         self._delivered(len(page.changes))
 
     def _set_clock(self, clock_ms: int) -> None:
-        """The mirror has read its clock before now, so times that are derived from it are never too late."""
+        """Records the offset of the mirror's clock from ours.
+
+        The mirror read its clock before now, so times derived from the offset are never too late.
+        """
         self._clock_offset_ms = clock_ms - elapsed_ms()

@@ -1,4 +1,4 @@
-"""Decides whether a mirror may take over, and lets it. See procedures.py.
+"""Checks whether a mirror may take over, and promotes it. See procedures.py.
 
 Invariants:
 - Without --force, a mirror is promoted only if its source is fenced, or answers neither the command nor a
@@ -31,23 +31,23 @@ from holdfast_worker.mirror.unstored import positions, unstored
 from holdfast_worker.procedures import ProcedureError, RequestError, UnfinishedError
 
 SILENT_S: Final = 3.0
-"""A mirror that has applied no page for this long does not hear its source."""
+"""The time without an applied page after which a mirror counts as cut off from its source."""
 FENCE_S: Final = 15.0
 PROMOTE_S: Final = 60.0
 
 
 @dataclass
 class Mirror:
-    """A namespace that is to take writes.
+    """A namespace that is being promoted.
 
     Attributes:
-        found: as it was at the start.
-        source: None: it does not answer, or is not known.
-        is_drained: it has all writes of the source.
-        is_fenced: the source refuses writes.
-        ranges: how complete each was at the promotion. Empty for a source that takes writes again.
-        storing: in a handover, the consumers of the source that write to a database.
-        positions: see `Settings`.
+        found: The namespace's description at the start of the command.
+        source: The source, or None if it is unreachable or unknown.
+        is_drained: Whether the mirror has all of the source's writes.
+        is_fenced: Whether the source refuses writes.
+        ranges: How complete each range was at the promotion. Empty for a source that accepts writes again.
+        storing: In a handover, the source's consumers that write to a database.
+        positions: The write-behind positions to store in `Settings.positions`.
     """
 
     here: Side
@@ -72,7 +72,10 @@ class Mirror:
 async def promote(
     clusters: Clusters, names: tuple[str, ...], source: str | None, *, planned: bool, force: bool
 ) -> list[Mirror]:
-    """source: its name, if not as at the creation."""
+    """Promotes these namespaces so that they accept writes.
+
+    `source` overrides the source's name that was given at creation.
+    """
     mirrors = await for_all(_checked(clusters, name, source, planned=planned, force=force) for name in names)
     if planned:
         await _hand_over([each for each in mirrors if each.is_following])
@@ -89,7 +92,7 @@ async def promote(
 
 
 async def _checked(clusters: Clusters, name: str, given: str | None, *, planned: bool, force: bool) -> Mirror:
-    """Raises ObstacleError."""
+    """Returns the state of one namespace, or raises ObstacleError if it may not be promoted."""
     here, began = clusters.here(name), time.monotonic()
     found = await here.describe()
     if found is None or not found.mirror.role:
@@ -119,7 +122,7 @@ async def _checked(clusters: Clusters, name: str, given: str | None, *, planned:
 
 
 async def _reach_source(clusters: Clusters, mirror: Mirror, given: str | None) -> Exception | None:
-    """Returns why it cannot be reached."""
+    """Connects to the source and sets `mirror.source`. Returns the error if that fails."""
     if mirror.stored is None:
         return LookupError("the mirror has no job, so its source is not known")
     settings = mirror.stored.settings
@@ -156,7 +159,10 @@ async def _check_lost(mirror: Mirror, failure: Exception | None, began: float) -
 
 
 async def _check_not_given_up(mirror: Mirror) -> None:
-    """The mirror has taken no page since its promotion began."""
+    """Refuses to resume an interrupted promotion if the source is reachable and not fenced.
+
+    The mirror has applied no page since its promotion began.
+    """
     theirs = mirror.source and await mirror.source.describe()
     if theirs and theirs.mirror.role != Role.ROLE_SUPERSEDED:
         raise refusal(
@@ -196,7 +202,10 @@ async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
 
 
 async def _hand_over(mirrors: list[Mirror]) -> None:
-    """The first round keeps the time without writes short."""
+    """Fences the sources, and waits until the mirrors and databases have all their writes.
+
+    Draining once before the fence keeps the time without writes short.
+    """
     await for_all(map(_drain, mirrors))
     try:
         await for_all(map(_fence, mirrors))
@@ -205,7 +214,7 @@ async def _hand_over(mirrors: list[Mirror]) -> None:
     except (HoldfastError, UnfinishedError) as problem:
         if (
             isinstance(problem, HoldfastError) and problem.field == "role"
-        ):  # so to give up would open both sides
+        ):  # giving up now would make both sides writable
             raise ProcedureError(f"another command is in progress: {problem}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
         raise UnfinishedError(

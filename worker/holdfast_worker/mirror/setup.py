@@ -24,26 +24,27 @@ from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in,
 from holdfast_worker.procedures import ProcedureError
 
 STEP_S: Final = 30.0
-"""For a call that waits for all shards."""
+"""The timeout of a call that waits for all shards."""
 Save = Callable[[Side, Side, str | None, int], Awaitable[None]]
-"""Saves the keys of the first side that a copy of the second will replace. The first refuses writes by then.
+"""A callback that saves the keys of the first side before a copy of the second replaces them.
 
-It also gets the consumer that has the changes which were not mirrored (None: any key may be one), and the
-number of keys.
+The first side refuses writes by then. The other arguments are the consumer that holds the unmirrored changes
+(or None if any key may differ) and the number of keys.
 """
 
 
 class Asked(NamedTuple):
-    """What `create` is to do.
+    """The options of `create`.
 
     Attributes:
-        source: its name for `Clusters.source`.
-        destination: its name for the workers.
-        is_destination_chosen: False: a job of the same source keeps the name that it has.
-        queue_bytes: None: as before, or the default. The same holds for `fence_after_ms`.
-        overwrite: the namespace here may have keys.
-        reverses: the namespace here must be the old primary of the source.
-        needs_worker: if workers run, one of them must be able to take the job.
+        source: The source's name for `Clusters.source`.
+        destination: The source's name in the workers' configuration.
+        is_destination_chosen: If False, an existing job with the same source keeps its destination.
+        queue_bytes: The queue's size, or None for the previous or default value. None means the same for
+            `fence_after_ms`.
+        overwrite: Whether the namespace in this cluster may already have keys.
+        reverses: Whether the namespace in this cluster must be the source's old primary.
+        needs_worker: Whether to require that, if any workers are running, one of them can run the job.
     """
 
     source: str
@@ -67,12 +68,12 @@ class _Pair(NamedTuple):
 
     @property
     def consumer(self) -> str:
-        """Its name at the source."""
+        """The name of the mirror's consumer at the source."""
         return _consumer_name(self.here)
 
     @property
     def is_following(self) -> bool:
-        """Whether it is a sound mirror of this source already."""
+        """Whether the namespace is already an intact mirror of this source."""
         if self.ours is None or (mirror := self.ours.mirror).role != Role.ROLE_FOLLOWING or mirror.is_broken:
             return False
         known = {
@@ -84,13 +85,13 @@ class _Pair(NamedTuple):
     def old_consumer(self) -> Consumer | None:
         """The consumer here through which the source has followed this cluster."""
         found = (each for each in (self.ours.consumers if self.ours else ()) if each.name.startswith(KIND))
-        # A restore changes the id here, and one of the other cluster changes the name.
+        # Restoring this cluster changes the id, and restoring the other one changes the name.
         name, number = _consumer_name(self.source), self.theirs.mirror.consumer_id
         return next((each for each in found if each.name == name or each.id == number), None)
 
     @property
     def lease_ms(self) -> int:
-        """After how much silence of this cluster the source refuses writes. 0: never."""
+        """How long this cluster may be silent before the source refuses writes, or 0 for no limit."""
         mirror = self.theirs.mirror
         is_ours = mirror.peer in (self.here.peer, self.stored and self.stored.settings.successor)
         return mirror.silence_ms if is_ours else 0
@@ -101,13 +102,16 @@ class _Pair(NamedTuple):
 
 
 def _consumer_name(mirror: Side) -> str:
-    """Two clusters may have the same name."""
+    """Returns the name of a mirror's consumer.
+
+    It includes the incarnation, because two clusters may have the same name.
+    """
     cluster = re.sub(r"[^a-z0-9._-]", "-", mirror.cluster_id.lower())[:40]
     return f"{KIND}-{cluster}-{mirror.incarnation:x}"
 
 
 async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save: Save) -> list[Job]:
-    """Returns the job of each namespace. Its first copy may still be under way."""
+    """Sets up a mirror of each namespace, and returns the jobs. The first copies may still be under way."""
     for name in names:
         entries.check(Job(namespace=name, name=KIND, kind=KIND, destination=asked.destination))
     jobs = []
@@ -127,7 +131,7 @@ async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save:
 
 
 async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
-    """Raises ObstacleError."""
+    """Describes a namespace on both sides, or raises ObstacleError if it cannot be mirrored."""
     source, here = await clusters.source(asked.source, name), clusters.here(name)
     if source.is_same_cluster(here):
         raise refusal(
@@ -283,7 +287,7 @@ def _destination(stored: Stored | None, asked: Asked) -> str:
 
 async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
     mirror = (await pair.here.status()).mirror
-    stored = await clusters.job(pair.here.namespace)  # a namespace that was created has lost the earlier one
+    stored = await clusters.job(pair.here.namespace)  # creating the namespace removed any earlier job
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
     settings = Settings(
         source=asked.source,

@@ -16,11 +16,14 @@ from holdfast.errors import DeadlineError, RefusedError
 from holdfast_worker.mirror.side import Side
 
 STORE_S: Final = 30.0
-"""For each consumer."""
+"""How long to wait for each consumer."""
 
 
 async def unstored(source: Side, *, is_fenced: bool = False) -> str:
-    """Why a database lacks writes; empty: none does. Before the fence, a consumer need only keep up."""
+    """Waits for the source's databases, and returns why one lacks writes, or an empty string.
+
+    Before the fence, a consumer only has to keep up.
+    """
     for consumer in await source.client.changes.list():
         if consumer.stores and (why := await _unstored(source, consumer, is_fenced=is_fenced)):
             return f"at the source of {source.namespace}, {why}"
@@ -28,7 +31,10 @@ async def unstored(source: Side, *, is_fenced: bool = False) -> str:
 
 
 async def positions(source: Side) -> tuple[tuple[str, int], ...]:
-    """For `Settings.positions`, once nothing is unstored behind the fence."""
+    """Returns the term and position of each write-behind job, for `Settings.positions`.
+
+    Call it once the source is fenced and all its writes are stored.
+    """
     jobs, found = Jobs(source.client), []
     queues = {(each.incarnation, each.id) for each in await source.client.changes.list()}
     for job in (each.job for each in await jobs.entries(source.namespace) if each.job.consumer):
@@ -69,7 +75,7 @@ async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str
 
 
 async def _keeps_up(source: Side, first: ChangePage) -> bool:
-    """For a consumer that reports no time: whether a change that was queued at first is stored now."""
+    """Returns whether the changes in `first` are stored by now, for a consumer that reports no time."""
     try:
         for change in first.changes:
             await source.client.changes.wait(change.key, change.revision, timeout_s=1)
@@ -79,13 +85,13 @@ async def _keeps_up(source: Side, first: ChangePage) -> bool:
 
 
 def _complete_ms(entry: Entry | None) -> int | None:
-    """None: no job reports it."""
+    """Returns the time up to which a running job has stored all writes, or None if none reports it."""
     progress = entry.progress if entry and entry.phase == "running" else None
     return progress.details.get("complete_ms") if progress else None
 
 
 async def _first_page(source: Side, consumer: Consumer, *, refused: bool) -> ChangePage:
-    """The first that has a change, or else the last."""
+    """Peeks at the queue, and returns the first page that has a change, or else the last page."""
     start = b""
     while True:
         page = await source.client.changes.take(consumer, start=start, limit=1, refused=refused, peek=True)

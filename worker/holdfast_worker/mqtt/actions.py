@@ -31,16 +31,20 @@ from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
 
 AT_ONCE: Final = 128
-"""Calls to the cluster. More would delay the renewal of leases on the same event loop."""
+"""The maximum number of concurrent calls to the cluster.
+
+More would delay the renewal of leases on the same event loop.
+"""
 PAUSE_S: Final = 0.5
 NOTICE_S: Final = 1.0
-"""So long an answer waits for the watch to send the delta of its update."""
+"""How long a response waits for the watch to send the delta of its update."""
 REMINDER_S: Final = 1.0
-"""Updates that change nothing get the delta at most so often. Firmware that answers each delta with the same
-report would otherwise never rest.
+"""The minimum interval between deltas for updates that change nothing.
+
+Otherwise firmware that answers each delta with the same report would loop without pause.
 """
 KEPT_BYTES_MAX: Final = 2048
-"""Of a stored document whose notices are kept ready for the watch."""
+"""The size of the largest stored document whose notices are kept ready for the watch."""
 _OF_THE_WORKER: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reason.UNKNOWN_NAMESPACE)
 
 log = logging.getLogger(__name__)
@@ -51,8 +55,8 @@ class _Stored:
     """The document after an update.
 
     Attributes:
-        state: the patches that `accepted` names.
-        told: as from `Notices.expect`. None: nothing has changed.
+        state: The patches to echo in the `accepted` message.
+        told: The future from `Notices.expect`, or None if nothing has changed.
     """
 
     state: Json
@@ -77,13 +81,16 @@ class Actions:
         self._acts = {"get": self._get, "update": self._update, "delete": self._delete, "sync": self._sync}
 
     async def carry_out(self, address: Address, request: Request, give_up_at: float) -> str:
-        """Returns the body of `accepted`. Raises Rejected, or what ends the job's call."""
+        """Executes a request, and returns the body of its `accepted` message.
+
+        Raises Rejected to refuse the request. Any other exception ends the job's attempt.
+        """
         if address.shadow is not None:
             self._require("named")
         if not self._settings.is_spelled(address):
             raise Rejected(400, "Invalid thing name", _advice(self._settings, address))
         await self._contacts.confirm(address.thing)
-        # What follows a request that was applied again must be applied again too.
+        # Once a request has been reapplied, the device's later requests must be reapplied too.
         request.may_be_stored = request.is_replay and address.device not in self._replayed
         while True:
             try:
@@ -95,7 +102,7 @@ class Actions:
                     raise _rejection_of(problem, address.device) from None
             except (Rejected, RetryError):
                 raise
-            except Exception:  # the broker would deliver this request again, and stop each later call
+            except Exception:  # otherwise the broker would redeliver this request and end every attempt
                 log.exception("mqtt.defect device=%r", address.device)
                 raise Rejected(500, "Internal service failure") from None
             await asyncio.sleep(PAUSE_S)
@@ -109,7 +116,7 @@ class Actions:
     async def _get(self, address: Address, _request: Request) -> str:
         await self._contacts.record(
             address.thing, address.device
-        )  # before the fetch, which it does not answer
+        )  # first, so that the contact does not count as a response to the fetch
         document = await self._existing(address, fetch=True)
         if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:  # it was a copy
             await self._contacts.record(address.thing, address.device)
@@ -117,7 +124,7 @@ class Actions:
 
     async def _update(self, address: Address, request: Request) -> str:
         stored, device = await self._store(address, request), address.device
-        # Some of AWS's SDKs drop a delta that comes after an answer with its version.
+        # Some of AWS's SDKs drop a delta that arrives after a response with the same version.
         if stored.told is not None and stored.differing and not stored.is_unfetched:
             if not stored.told.done() and not (await asyncio.wait([stored.told], timeout=NOTICE_S))[0]:
                 self._notices.send_delta(stored.view, stored.differing, request.token)
@@ -162,7 +169,7 @@ class Actions:
                 if request.may_be_stored:
                     self._replayed.add(device)  # it may have been stored again, after its successors
                     return _result(shown, document)
-                request.identity = secrets.token_urlsafe(9)  # the broker has used that number again
+                request.identity = secrets.token_urlsafe(9)  # the broker has reused that packet id
             version = shadows.visible(document.version, document.record.hidden_versions)
             if request.version not in (None, version):
                 raise Rejected(409, "Version conflict", f"the version is {version}")
@@ -188,7 +195,10 @@ class Actions:
     async def _write_report(
         self, document: Document, request: Request, state: Json, is_doubted: bool
     ) -> _Stored | None:
-        """Does what a node does for a report. None: another write came first."""
+        """Applies a report as a node would, and writes the record.
+
+        Returns None if another write came first.
+        """
         text, previous = patches.dumps(state["reported"]), shadows.view_of(document)
         was_unfetched = records.is_unfetched(document)
         has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
@@ -212,7 +222,7 @@ class Actions:
     async def _write_update(
         self, document: Document, request: Request, state: Json, is_doubted: bool
     ) -> _Stored | None:
-        """Lets a node do it. None: another write came first."""
+        """Has a node apply the update. Returns None if another write came first."""
         update = pb.DevicesUpdateRequest(
             device=document.device,
             desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",
@@ -233,7 +243,7 @@ class Actions:
         return stored
 
     def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
-        """The patches to store, and those that `accepted` names.
+        """Checks permissions, and returns the patches to store and the patches to echo in `accepted`.
 
         Firmware acknowledges a value by repeating or deleting it beside its report, which needs no
         permission.
@@ -263,7 +273,10 @@ class Actions:
         return document
 
     async def _write(self, write: Any, version: int) -> Any:
-        """Returns the answer. None: the document no longer has the version that was read."""
+        """Sends a write that is conditional on `version`.
+
+        Returns the response, or None if the version has changed.
+        """
         self._run.check_held()
         write.if_version = version
         try:
@@ -294,7 +307,7 @@ def _advice(settings: Settings, address: Address) -> str:
 
 
 def _rejection_of(problem: HoldfastError, device: str) -> Rejected:
-    """Devices learn the fault of their request, and nothing about the cluster."""
+    """Converts an error to a rejection that explains the request's fault but hides cluster details."""
     if problem.reason is Reason.INVALID and problem.field == "device":
         return Rejected(400, "Invalid thing name", problem.message)
     is_about_cluster = isinstance(problem, MethodNotSupportedError) or problem.field == "namespace"

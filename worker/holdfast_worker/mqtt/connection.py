@@ -28,28 +28,34 @@ from holdfast_worker.mqtt.expiries import note_broker
 from holdfast_worker.run import RetryError
 
 ANSWER_S: Final = 10
-"""For each step of the start, and the keepalive."""
+"""The timeout of each step of connecting, and also the keepalive interval."""
 TAKEN_S: Final = 60
-"""For the acknowledgement of a message. An overloaded broker may drop it."""
+"""The timeout for the broker's acknowledgement, which an overloaded broker may drop."""
 SESSION_S: Final = 24 * 3600
 """How long the broker keeps requests for a bridge that is down."""
 UNACKNOWLEDGED_MAX: Final = 4000
-"""In each direction."""
+"""The maximum number of unacknowledged messages in each direction."""
 BACKLOG_MAX, BACKLOG_BYTES_MAX = 1000, 8 << 20
-"""Of messages that wait to be sent, and of all that the broker has not taken."""
+"""The backlog limits: the number of unsent messages, and the bytes not yet acknowledged."""
 IDLE_MAX: Final = 10
-"""With fewer unacknowledged messages, those of `publish_if_idle` are sent."""
+"""Messages from `publish_if_idle` are sent only while fewer than this many are unacknowledged."""
 TURN_S: Final = 0.002
-"""After a longer read, other work gets this time. An event of the cluster needs many passes of the loop."""
+"""After a read that took longer than this, reading pauses for this long to let other work run.
+
+An event from the cluster needs many passes of the loop.
+"""
 PACKET_BYTES_MAX: Final = 16 << 20
-"""The broker drops larger messages instead of sending them here."""
+"""The largest packet that the bridge accepts. The broker drops larger messages."""
 HEADER_BYTES: Final = 16
 NUMBER_MAX: Final = 0xFFFF
 _OLD_VERSION: Final = (1, 0x84)
-"""The refusal of MQTT 5, by MQTT 3 and by itself."""
+"""The codes for an unsupported protocol version, in MQTT 3 and in MQTT 5."""
 _NOT_AUTHORIZED: Final = 0x87
 _OF_THE_MESSAGE: Final = (0x80, 0x83, 0x90, 0x95, 0x99)
-"""Refusals that a new connection would get again, so one device could stop all. 0x95: too large."""
+"""Reason codes that refuse only one message, such as 0x95 (too large).
+
+They do not end the connection: a new one would get them again, so one device could stop all others.
+"""
 _CLOSED_AT_ONCE: Final = (
     "has closed the connection immediately: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
 )
@@ -59,7 +65,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Message:
-    """One that has arrived. `number`: 0 if it needs no acknowledgement. `is_duplicate`: MQTT's DUP."""
+    """A received message.
+
+    `number` is its packet id, or 0 if it needs no acknowledgement. `is_duplicate` is MQTT's DUP flag.
+    """
 
     topic: str
     payload: bytes
@@ -76,11 +85,12 @@ class _Sent(NamedTuple):
 
 
 class Connection(asyncio.Protocol):
-    """The bridge's MQTT client: it subscribes, publishes and acknowledges on one connection.
+    """The bridge's MQTT client, which subscribes, publishes and acknowledges on one connection.
 
     Attributes:
-        has_session: the broker has kept the session of an earlier connection.
-        has_subscribed: until then, messages are those that the broker has queued in that session.
+        has_session: Whether the broker has kept the session of an earlier connection.
+        has_subscribed: Whether the subscription is confirmed. Messages that arrive earlier were queued in
+            that session.
     """
 
     def __init__(self, broker: Broker, client_id: str) -> None:
@@ -102,9 +112,10 @@ class Connection(asyncio.Protocol):
     # ---- start and end: they raise RetryError ----
 
     async def open(self, filters: list[str], hints: str, receive: Callable[[Message], None]) -> None:
-        """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time.
+        """Connects and subscribes to `filters`.
 
-        hints: a further topic, which the broker may refuse.
+        `hints` is an additional topic, which the broker may refuse. `receive` gets each message, and must
+        pass it to `acknowledge` in time.
         """
         self._receive = receive
         link = await self._connect()
@@ -146,7 +157,7 @@ class Connection(asyncio.Protocol):
         return link
 
     async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:
-        """Waits for something from the broker. otherwise: the error about the broker if it does not come."""
+        """Waits for a response from the broker, and raises RetryError with `otherwise` on a timeout."""
         await asyncio.wait([answer, self._failure], timeout=ANSWER_S, return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done() or not answer.done():
             raise self._error(self._failure.result() if self._failure.done() else otherwise)
@@ -166,7 +177,7 @@ class Connection(asyncio.Protocol):
         raise self._error(self._failure.result())
 
     def close(self) -> None:
-        """Sends the acknowledgements that are due, if the socket takes them."""
+        """Closes the connection, after sending pending acknowledgements if the socket accepts them."""
         self._fail("was left")
         if self._link is not None:
             self._unwritten.append(packets.GOODBYE)
@@ -251,7 +262,10 @@ class Connection(asyncio.Protocol):
             self._answer.set_result(None)
 
     def acknowledge(self, message: Message) -> None:
-        """The broker may forget the message."""
+        """Marks a message as done.
+
+        It is acknowledged to the broker once all earlier messages are done too.
+        """
         message.is_done, message.payload = True, b""
         while self._arrived and self._arrived[0].is_done:
             self._write(packets.puback(self._arrived.popleft().number))
@@ -260,13 +274,14 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_backlogged(self) -> bool:
-        """Whether those who can should wait for their last message before they publish more."""
+        """Whether publishers should wait for their last message to be acknowledged before sending more."""
         return len(self._unsent) > BACKLOG_MAX or self._backlog_bytes > BACKLOG_BYTES_MAX
 
     def publish(self, topic: str, payload: bytes) -> asyncio.Future[bool]:
-        """Sends with QoS 1, in the order of the calls.
+        """Sends a message with QoS 1, in the order of the calls.
 
-        The result is done when the broker has the message. False: no client gets it.
+        The returned future completes when the broker has the message. Its result is False if no client will
+        get it.
         """
         taken: asyncio.Future[bool] = self._loop.create_future()
         if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:
@@ -279,7 +294,10 @@ class Connection(asyncio.Protocol):
         return taken
 
     def publish_if_idle(self, topic: str, payload: bytes) -> None:
-        """Sends when no other message waits. Of too many such, the oldest are dropped."""
+        """Sends a low-priority message when no other is waiting.
+
+        If too many pile up, the oldest are dropped.
+        """
         if len(topic.encode()) + len(payload) + HEADER_BYTES <= self._bytes_max:
             self._optional.append((topic, payload))
             self._send()
@@ -327,7 +345,7 @@ class Connection(asyncio.Protocol):
 
 
 def _context_of(broker: Broker) -> ssl.SSLContext | None:
-    """Blocks."""
+    """Builds the TLS context for a broker, or returns None without TLS. It blocks while reading files."""
     if broker.tls is None:
         return None
     context = ssl.create_default_context(cafile=broker.tls.ca)
@@ -338,7 +356,7 @@ def _context_of(broker: Broker) -> ssl.SSLContext | None:
 
 
 def _name(kind: int, code: int) -> str:
-    """Of a reason code in this kind of packet."""
+    """Returns the name of a reason code in this kind of packet."""
     try:
         return str(ReasonCode(kind, identifier=code))
     except (KeyError, ValueError):

@@ -23,7 +23,11 @@ from holdfast_worker.mqtt.records import Records
 
 
 def may_be_will(document: Document, report: Json) -> bool:
-    """Whether a rollout listens, and the report names neither its fields nor one that an undo waits for."""
+    """Returns whether a report may be a last will that would mislead a rollout.
+
+    That is so if a rollout is listening, and the report names neither its fields nor one that an undo waits
+    for.
+    """
     asked, is_listening = [], False
     for mark in document.record.marks[:]:
         if mark.trial.away:
@@ -40,7 +44,10 @@ def may_be_will(document: Document, report: Json) -> bool:
 
 
 def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
-    """With `heard_again`: until the device was heard long after its report. A will may come at any time."""
+    """Returns whether a `heard_again` rollout still needs a contact long enough after the report.
+
+    A will may arrive at any time during that wait.
+    """
     if not mark.listen_ms:
         return False
     stamps, created_ms = document.section("reported").stamps(), document.record.created_ms
@@ -49,14 +56,17 @@ def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
 
 
 class Contacts:
-    """Records the signs of life of devices, and keeps the reports that may be none."""
+    """Records devices' signs of life, and remembers the reports that may be last wills."""
 
     def __init__(self, store: Records, fetches: Fetches, tasks: asyncio.TaskGroup) -> None:
         self._records, self._fetches, self._tasks = store, fetches, tasks
         self._doubted: OrderedDict[str, tuple[str, int]] = OrderedDict()  # by thing: device and time
 
     def hear(self, thing: str, document: Document, report: str = "", *, is_present: bool = True) -> bool:
-        """Records a sign of life. Returns whether that alone requires a write. is_present: it is of now."""
+        """Records a sign of life in the document, and returns whether that alone requires a write.
+
+        `is_present` is False if the contact lies in the past.
+        """
         is_due = document.hear()
         if document.record.marks:
             is_due |= marks.note_contact(document, is_sync=False, reported=report)
@@ -65,7 +75,7 @@ class Contacts:
         return is_due
 
     def doubt(self, thing: str, document: Document) -> None:
-        """For a report that was stored without a contact."""
+        """Remembers a report that was stored without a contact, until it proves not to be a will."""
         report = document.device, document.now_ms
         keep(self._doubted, thing, report)
         if self._fetches.is_connected(thing) is not None:
@@ -81,17 +91,17 @@ class Contacts:
             await self.confirm(thing)
 
     async def confirm(self, thing: str) -> None:
-        """The thing was alive after its last report."""
+        """Records the contact for a doubted report, now that the thing is known to have outlived it."""
         if report := self._doubted.pop(thing, None):
             await self.record(thing, *report)
 
     async def record(self, thing: str, device: str, at_ms: int = 0) -> None:
-        """at_ms: 0 for now. A contact that cannot be stored is left out."""
+        """Stores a contact at `at_ms`, or now if that is 0. A contact that cannot be stored is dropped."""
         with suppress(HoldfastError):
             while records.is_sealed(document := await self._records.read(device, at_ms=at_ms)):
                 age_ms = document.now_ms - document.record.created_ms
                 if age_ms < max((document.record.heard_ms, *(it.fetched_ms for it in document.record.marks))):
-                    return  # it answers no later fetch
+                    return  # a later fetch or contact is already stored
                 is_due = self.hear(thing, document, is_present=not at_ms)
                 if not is_due or await self._records.write(document, document.encoded()):
                     return

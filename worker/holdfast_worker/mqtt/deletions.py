@@ -26,7 +26,7 @@ from holdfast_worker.mqtt.shadows import visible
 TOMBSTONES_LEVEL: Final = 7
 CHECKS_AT_ONCE: Final = 256
 VERSIONS_KEPT: Final = 500_000
-"""About 100 bytes each. Beyond it, the versions of further documents are forgotten."""
+"""The maximum number of lost documents whose versions are remembered, at about 100 bytes each."""
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class Deletions:
             await self._start(device, partial(self._raise_version, device, resend))
 
     async def until_checked(self, device: str) -> None:
-        """Call it before the device's next change, which must not overtake its deletion."""
+        """Waits for the device's pending check, so that its next change cannot overtake its deletion."""
         if check := self._checks.get(device):
             await check
 
@@ -73,7 +73,10 @@ class Deletions:
             del self._checks[device]
 
     async def _check(self, device: str, version: int, announce: Callable[[], object]) -> None:
-        """A new document removes the tombstone, and a full namespace keeps no version, so either will do."""
+        """Announces the deletion if its version or its tombstone was kept.
+
+        Either is enough, because a new document removes the tombstone and a full namespace keeps no version.
+        """
         client, key = self._client, device.encode()
         kept = await client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)
         if kept.value == b"%d" % version or 0 < cluster_of(client).feature_level < TOMBSTONES_LEVEL:
@@ -83,7 +86,10 @@ class Deletions:
             announce()
 
     async def _raise_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
-        """After a failure, the device's next change tries again."""
+        """Raises a new document's version above the lost document's.
+
+        After a failure, the device's next change tries again.
+        """
         last = self._lost_versions[device]
         while is_sealed(document := await self._records.read(device)):
             if visible(document.version, document.record.hidden_versions) <= last:

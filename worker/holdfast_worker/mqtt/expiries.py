@@ -1,4 +1,4 @@
-"""When the certificates between a bridge and its broker expire, for the worker's metrics.
+"""Tracks when the certificates of a bridge and its broker expire, for the worker's metrics.
 
 Invariant: unknown values are left out. A certificate ends no later than the CA that has issued it.
 """
@@ -16,7 +16,10 @@ from holdfast._shared.network.x509 import Fields, fields_in, fields_of
 from holdfast_worker.destinations import Broker
 
 _shown: dict[str, Fields] = {}
-"""By the broker's address. It outlasts the connection, since none can be made with an expired certificate."""
+"""The last certificate that each broker presented, by address.
+
+It outlasts the connection, because no connection can be made with an expired certificate.
+"""
 
 
 def note_broker(broker: Broker, link: ssl.SSLObject | None) -> None:
@@ -28,7 +31,11 @@ def note_broker(broker: Broker, link: ssl.SSLObject | None) -> None:
 
 
 def expiries(broker: Broker, *, is_used: bool) -> dict[str, float]:
-    """Unix times for "bridge" and "broker". is_used: by a job here; else the broker may have a new one."""
+    """Returns the Unix times at which the "bridge" and "broker" certificates expire.
+
+    The broker's is included only if a job here uses the broker (`is_used`), because otherwise it may have a
+    new one.
+    """
     if broker.tls is None:
         return {}
     shown = [_shown[broker.address]] if is_used and broker.address in _shown else []

@@ -25,11 +25,11 @@ from holdfast_worker.mqtt.presence import Presence
 from holdfast_worker.mqtt.topics import Settings
 
 LOG_TOPIC: Final = "$SYS/broker/log/N"
-"""Has Mosquitto's notices, given `log_dest topic`."""
+"""The topic on which Mosquitto publishes its notices, given `log_dest topic`."""
 LOG_S: Final = 1.0
-"""At most so far apart are a last will and the line that its device has left."""
+"""The longest gap between a last will and the log line about its device's disconnection."""
 SUBSCRIBE_S: Final = 1.0
-"""So long a device with a clean session gets to subscribe and ask, before it is offered a change."""
+"""The time that a device with a clean session has to subscribe and ask before it is offered a change."""
 CLIENTS_KEPT: Final = 200_000
 OFFERS_AT_ONCE: Final = 64
 PAUSE_S: Final = 1.0
@@ -45,7 +45,10 @@ _LINE: Final = re.compile(
 
 
 class _Line(NamedTuple):
-    """The latest of the log about a thing. patience_s: of the broker with a silent connection."""
+    """The latest log entry about a thing.
+
+    `patience_s` is how long the broker tolerates a silent connection.
+    """
 
     kind: Event.Kind.ValueType
     at: float
@@ -64,19 +67,21 @@ class Fetches:
         self._settings, self._presence = settings, presence
         self._log: OrderedDict[str, _Line] = OrderedDict()
         self._held: OrderedDict[str, set[str]] = OrderedDict()  # by thing
-        self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # no device has got their last message
+        # devices whose last message reached nobody
+        self._unsubscribed: OrderedDict[str, None] = OrderedDict()
         self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
         self._has_work = asyncio.Event()
         self._before_log = _Line(
             Event.KIND_CAME, monotonic()
-        )  # stands for a connection that it has not named
+        )  # stands in for a connection that the log has not mentioned
 
     # ---- what it learns ----
 
     def read_log(self, payload: bytes, *, is_queued: bool = False) -> None:
-        """Takes a line of the broker's log. A client's id counts as the name of its thing.
+        """Handles a line of the broker's log, treating the client id as the name of a thing.
 
-        is_queued: it is from while no bridge ran. The broker may have restarted since, so it gives no state.
+        `is_queued` means that the line dates from a time when no bridge ran. The broker may have restarted
+        since, so such a line does not change the connection state.
         """
         if not (found := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
             return
@@ -112,7 +117,10 @@ class Fetches:
         self._presence.note_connection(thing, event)
 
     def note_arrival(self, thing: str) -> None:
-        """Of a request. One that is too late for a last will shows that the log has missed a return."""
+        """Records that a thing has sent a request.
+
+        If the request is too late to be a last will, the log must have missed a reconnect.
+        """
         if (line := self._log.get(thing)) and not line.is_connected and monotonic() > line.at + LOG_S:
             del self._log[thing]
 
@@ -128,19 +136,22 @@ class Fetches:
     # ---- what it knows ----
 
     def is_connected(self, thing: str) -> bool | None:
-        """None: the log has no entry."""
+        """Returns whether the thing is connected, or None if the log has not mentioned it."""
         return line.is_connected if (line := self._log.get(thing)) else None
 
     def is_lost(self, thing: str) -> bool:
-        """Whether it has left in a way that makes the broker publish its last will."""
+        """Returns whether the thing disconnected in a way that makes the broker publish its last will."""
         return thing in self._log and self._log[thing].kind in (Event.KIND_CLOSED, Event.KIND_SILENT)
 
     def must_wait(self, document: DeviceDocument) -> bool:
-        """Whether it has a rollout's change for a device that is off. No abort could recall that message."""
+        """Returns whether the document holds a rollout's change for a device that is offline.
+
+        Once sent, that message could not be recalled by an abort.
+        """
         return document.unfetched and self.is_connected(self._settings.thing_of(document.device)) is False
 
     def seems_subscribed(self, device: str, *, was_asked: bool, is_greeting: bool) -> bool:
-        """Whether the device is there, and nothing suggests that a message would reach no client."""
+        """Returns whether the device is online, and nothing suggests that a message would miss it."""
         line = self._log.get(self._settings.thing_of(device))
         is_there = was_asked or (
             line is not None and line.is_connected and not (is_greeting and line.is_clean)
@@ -150,12 +161,12 @@ class Fetches:
     # ---- offers ----
 
     def hold(self, device: str) -> None:
-        """Its change is offered again when its thing returns, or sends anything."""
+        """Holds a device's change back until its thing reconnects or sends anything."""
         thing = self._settings.thing_of(device)
         keep(self._held, thing, self._held.get(thing, set()) | {device})
 
     def release(self, thing: str, but: str = "") -> None:
-        """Offers the changes that are held for the thing. but: a device whose request has seen to that."""
+        """Offers the thing's held changes, except for the device `but`, whose own request covers it."""
         for device in self._held.pop(thing, ()):
             if device == but:
                 self.hold(device)
@@ -163,7 +174,10 @@ class Fetches:
                 self.offer(device, is_greeting=True)
 
     def offer(self, device: str, *, is_greeting: bool = False) -> None:
-        """is_greeting: the device may have no change to fetch."""
+        """Queues a device for `Notices.resend`.
+
+        With `is_greeting`, the device may have no change to fetch.
+        """
         self._presence.follow(device)
         if not is_greeting or len(self._due) < CLIENTS_KEPT:
             self._due[device] = is_greeting and self._due.get(device, True)
@@ -179,7 +193,7 @@ class Fetches:
         async def attempt(device: str, is_greeting: bool) -> None:
             try:
                 await resend(device, is_greeting=is_greeting)
-            except HoldfastError as problem:  # not each client is a device
+            except HoldfastError as problem:  # not every client is a device
                 if retry.may_pass(problem.reason):
                     await asyncio.sleep(PAUSE_S)
                     self.offer(device)
@@ -198,7 +212,7 @@ def _kind_of_end(how: str) -> Event.Kind.ValueType:
 
 
 def keep(known: OrderedDict[str, Any], name: str, value: object) -> None:
-    """Forgets the oldest of too many."""
+    """Stores a value in a bounded map, and evicts the oldest entry if the map is full."""
     known[name] = value
     known.move_to_end(name)
     if len(known) > CLIENTS_KEPT:

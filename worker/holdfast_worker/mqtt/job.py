@@ -25,19 +25,24 @@ from holdfast_worker.mqtt.topics import NOBODY, Settings
 from holdfast_worker.run import RetryError, Run
 
 WATCH_S: Final = 5.0
-"""So long the start waits for a shard that is down."""
+"""How long startup waits for a shard that is down."""
 RESEND_AFTER_S: Final = (3.0, 7.0, 20.0, 60.0)
-"""A broker that has failed may have forgotten its devices. They return over a minute or more, and not all of
-them ask what they have missed.
+"""The pauses after which all deltas are sent again when a broker has failed.
+
+The broker may have forgotten its devices. They return over a minute or more, and not all of them ask what
+they have missed.
 """
 REPORT_S: Final = 0.5
 WRITE_AGAIN_S: Final = 10.0
 GC_OBJECTS: Final = 20_000
-"""With Python's default, the objects of requests under way are searched for cycles again and again."""
+"""The garbage collector's threshold.
+
+With Python's default, requests in flight are scanned for cycles again and again.
+"""
 
 
 async def work(run: Run) -> None:
-    """See run.py."""
+    """Runs one attempt of a bridge job, under the contract in run.py."""
     await run.client.devices.get_schema()  # fails unless the namespace can have devices
     await _check_home(run)
     gc.set_threshold(max(GC_OBJECTS, gc.get_threshold()[0]))
@@ -52,10 +57,11 @@ async def work(run: Run) -> None:
 
 
 async def _check_home(run: Run) -> None:
-    """A bridge must not show the devices of a name's next owner at the broker of the one before.
+    """Raises RetryError unless the namespace is still the one for which the job was created.
 
-    The deletion of its namespace ends its watch, and so the call of `work`. It retries instead of stopping,
-    because a namespace that becomes a mirror has a new home a moment before its jobs do.
+    A bridge must not expose the devices of a name's next owner on the previous owner's broker. Deleting the
+    namespace ends the watch, and therefore the call of `work`. The job retries instead of stopping, because a
+    namespace that becomes a mirror has a new home a moment before its jobs do.
     """
     job, jobs = run.job, Jobs(run.client)
     home = await jobs.home_of(job.namespace)
@@ -72,12 +78,13 @@ async def _check_home(run: Run) -> None:
 
 
 class _Bridge:
-    """The parts of one call of `work`."""
+    """Wires together and runs the components of a bridge for one attempt."""
 
     def __init__(self, run: Run) -> None:
         assert isinstance(run.destination, Broker), "checked by kinds.py"
         self._run, self._settings, self._tasks = run, run.settings(Settings), asyncio.TaskGroup()
-        # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
+        # Every attempt uses the same client id, so the broker disconnects an earlier holder and hands over
+        # its requests.
         self._connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
         self._revocations, self._presence = Revocations(run), Presence(run)
         self._fetches = Fetches(self._settings, self._presence)

@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 
 
 class Change(NamedTuple):
-    """What devices are told of one. differing: the delta."""
+    """A document change as it is published to devices. `differing` is the delta."""
 
     previous: View | None
     current: View
@@ -58,7 +58,10 @@ class Change(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """One of a device. told: as from `Notices.expect`."""
+    """A device's request whose change the watch has yet to deliver.
+
+    `told` completes when the change is published.
+    """
 
     token: str | None
     told: asyncio.Future[None]
@@ -66,7 +69,7 @@ class _Request(NamedTuple):
 
 
 def _sent_again(before: Document, after: Document) -> set[Path]:
-    """The desired fields that this write has stamped without changing them, as `resend` does."""
+    """Returns the desired fields that this write stamped without changing them, as `resend` does."""
     earlier, section = before.values("desired"), after.section("desired")
     again: set[Path] = set()
     for path, stamp in section.stamps().items():
@@ -85,10 +88,10 @@ def _with_fields(delta: Json, paths: set[Path], desired: Json) -> Json:
 
 
 class Notices:
-    """Publishes the changes of documents to their devices. It watches from its creation until `close`.
+    """Publishes document changes to their devices, and watches from its creation until `close`.
 
     Attributes:
-        is_resending: some devices may not have their deltas yet.
+        is_resending: Whether some devices may still lack their deltas.
     """
 
     def __init__(
@@ -100,7 +103,7 @@ class Notices:
         revocations: Revocations,
         home: int = 0,
     ) -> None:
-        """home: as `Job.home`."""
+        """Opens the watch. `home` is the job's `Job.home`."""
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
         self._revocations, self._deletions = revocations, Deletions(client, home)
         self._watch = self._open()
@@ -109,7 +112,7 @@ class Notices:
         self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
         self._untold: dict[
             str, tuple[View | None, int]
-        ] = {}  # by rollouts: the view before, the version after
+        ] = {}  # changes that rollouts hold back: the view before, and the version after
         self._again: dict[str, set[Path]] = {}  # what is to be sent again, once a rollout's change is fetched
         self._offers: dict[str, asyncio.Event] = {}
         self.is_resending = True
@@ -122,25 +125,26 @@ class Notices:
         await self._watch.aclose()
 
     async def until_watching(self) -> None:
-        """Returns when each shard has accepted the watch."""
+        """Waits until every shard has accepted the watch."""
         while not (self._watch.parts and all(part.point for part in self._watch.parts)):  # noqa: ASYNC110 - a watch has no event for that
             await asyncio.sleep(POLL_S)
 
     # ---- changes ----
 
     def expect(self, device: str, request_id: str, token: str | None) -> asyncio.Future[None]:
-        """The change by this request of a device gets its token, and its `accepted` comes from elsewhere.
+        """Registers a device's request, so that the notices of its change carry its token.
 
-        The result is done when the change has been published.
+        The caller sends the `accepted` message itself. The returned future completes when the change has been
+        published.
         """
         return self._remember((device, receipt_id(request_id)), token)
 
     def expect_deletion(self, device: str, version: int) -> None:
-        """As `expect`. version: of the document."""
+        """Registers a device's own deletion of this document version, so that it is not announced twice."""
         self._remember((device, -version), None)
 
     def expect_value(self, value: bytes, token: str | None, change: Change) -> asyncio.Future[None]:
-        """As `expect`, for a write of this value, which then need not be decoded."""
+        """Registers a write by its value, like `expect`, so that the watch event need not be decoded."""
         return self._remember((change.current.device, value[:-REVISION_BYTES]), token, change)
 
     def _remember(
@@ -153,7 +157,7 @@ class Notices:
         return request.told
 
     async def follow(self) -> None:
-        """Runs until it is cancelled. Raises HoldfastError."""
+        """Publishes the watch's events until it is cancelled, or raises HoldfastError."""
         while True:
             try:
                 async for event in self._watch:
@@ -161,7 +165,7 @@ class Notices:
                     try:
                         last = await self._tell(event)
                     except HoldfastError as problem:
-                        if problem.reason is not Reason.WRONG_TYPE:  # which is another kind of key
+                        if problem.reason is not Reason.WRONG_TYPE:  # that key is not a device document
                             self._has_gap.set()
                     else:
                         if last and self._connection.is_backlogged:
@@ -174,7 +178,7 @@ class Notices:
             self._has_gap.set()
 
     async def _tell(self, event: Event) -> asyncio.Future[bool] | None:
-        """Returns the last message that it has published."""
+        """Publishes the notices for a watch event, and returns the future of the last message, if any."""
         try:
             device = event.key.decode()
         except UnicodeDecodeError:
@@ -190,7 +194,7 @@ class Notices:
     async def _tell_other(self, device: str, event: Event) -> asyncio.Future[bool] | None:
         before = None
         if event.previous is not None:
-            # The event does not have that revision. Any that is earlier than its own will do.
+            # The event lacks the previous value's revision. Any revision before the event's own will do.
             before = Document(device, event.previous, event.revision - 1, 0)
         if event.kind is EventKind.PUT:
             after = Document(device, value := event.value or b"", event.revision, 0)
@@ -219,7 +223,7 @@ class Notices:
             and before.record.desired.json == record.desired.json
             and before.record.reported.json == record.reported.json
         ):
-            return None  # only its labels, or the time of the last contact
+            return None  # only the labels or the time of the last contact have changed
         receipt = record.receipts[-1] if record.receipts else None
         is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
         request = self._requests.pop((device, receipt.id), None) if receipt and is_fresh else None
@@ -230,7 +234,7 @@ class Notices:
         if is_unfetched(after):
             if again and not is_told and len(self._again) < REQUESTS_KEPT:
                 self._again.setdefault(device, set()).update(again)
-            if request is None:  # else the request sees to it
+            if request is None:  # otherwise the request sends it
                 if len(self._untold) < REQUESTS_KEPT:
                     self._untold[device] = previous, current.version
                 self._fetches.offer(device)
@@ -246,7 +250,10 @@ class Notices:
         return last
 
     def send_delta(self, view: View, differing: Json, token: str | None) -> None:
-        """For a document that no rollout waits for the device to fetch."""
+        """Publishes a delta.
+
+        The document must not hold a rollout's change that the device has yet to fetch.
+        """
         self._publish(view.device, "update/delta", shadows.delta(view, differing), token)
 
     def _send(
@@ -272,16 +279,17 @@ class Notices:
     # ---- gaps and rollouts ----
 
     def note_gap(self) -> None:
-        """Some devices may have missed a delta."""
+        """Triggers a resend of all deltas, because some devices may have missed one."""
         self._has_gap.set()
 
     async def resend(
         self, device: str, token: str | None = None, *, was_asked: bool = False, is_greeting: bool = False
     ) -> asyncio.Future[bool] | None:
-        """Sends delta and document, if the device has a delta or a change to fetch. Raises HoldfastError.
+        """Sends the delta and the document, if the device has a delta or a change to fetch.
 
-        was_asked: by a request of the device. is_greeting: only what a rollout or an undo awaits counts.
-        Returns the last message that it has published.
+        `was_asked` means that the device's own request caused the call. With `is_greeting`, only what a
+        rollout or an undo awaits is sent. Returns the future of the last message, if any, or raises
+        HoldfastError.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
             found = await call_devices(self._client, pb.DevicesGetRequest(device=device))
@@ -304,7 +312,10 @@ class Notices:
         return self._send(None, current, differing, token) if differing or is_offer else None
 
     async def _is_awaited(self, document: pb.DeviceDocument) -> bool:
-        """Whether a rollout or an undo may have sent its delta in vain. Some devices only subscribe."""
+        """Returns whether a rollout or an undo may have sent a delta that the device missed.
+
+        Some devices only subscribe and never ask.
+        """
         if document.delta in ("", "{}"):
             return False
         found = await self._client.get(document.device)
@@ -312,7 +323,7 @@ class Notices:
         return any(mark.restored or (mark.trial.unasked and not mark.answered) for mark in marks)
 
     async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
-        """None: there is none, or a later one is sent in its place."""
+        """Reads a document. Returns None if it does not exist, or if a later read or event supersedes it."""
         self._being_read[device] = this_read = object()
         try:
             found = await call_devices(
@@ -329,7 +340,7 @@ class Notices:
         self._offers[device] = has_ended = asyncio.Event()
         try:
             if not fetches.must_wait(document) and not fetches.seems_subscribed(device, **cause):
-                # The broker tells whether anybody would get the delta. Its version stays unused.
+                # An empty delta shows whether anyone is subscribed, without using up the real version.
                 version = max(0, shadows.visible(document.version, document.hidden_versions) - 1)
                 is_subscribed = await self._publish(
                     device, "update/delta", shadows.delta(View(device, version, {}), {})
@@ -339,7 +350,7 @@ class Notices:
                 is_subscribed = True
             if is_subscribed and not fetches.must_wait(document) and not self._is_revoked(device):
                 fetched = await self._read(device, fetch=True)
-                if fetched is None or not fetched.unfetched:  # else it is a mirror, or full
+                if fetched is None or not fetched.unfetched:  # else the namespace is a mirror or full
                     return fetched
             fetches.hold(device)
             return None
@@ -349,7 +360,10 @@ class Notices:
                 del self._offers[device]
 
     async def until_offered(self, device: str) -> None:
-        """Firmware that clears `desired` after each delta, also an empty one, must not clear too early."""
+        """Waits until an offer to this device has finished.
+
+        Some firmware clears `desired` after each delta, even an empty one, and must not clear it too early.
+        """
         if has_ended := self._offers.get(device):
             await has_ended.wait()
 

@@ -1,4 +1,4 @@
-"""The packets of MQTT 5 that a bridge sends, and the parts of those that it gets.
+"""Encodes the MQTT 5 packets that a bridge sends, and parses the ones that it receives.
 
 Paho's client needs more time for the packets of a report than all the rest of the bridge, so it is not used.
 """
@@ -9,11 +9,11 @@ import struct
 from typing import Final
 
 CONNACK, PUBLISH, PUBACK, SUBACK, PINGRESP, DISCONNECT = 2, 3, 4, 9, 13, 14
-"""Kinds: the upper half of a packet's first byte."""
+"""The packet types, which are the upper four bits of a packet's first byte."""
 DUP, QOS, RETAIN = 8, 6, 1
 """Masks for the first byte of PUBLISH."""
 NO_SUBSCRIBERS, FAILURE = 0x10, 0x80
-"""Reason codes. Those of failures begin with the second."""
+"""Reason codes. All codes from FAILURE upwards are failures."""
 PING, GOODBYE = b"\xc0\x00", b"\xe0\x00"
 _WITHOUT_RETAINED: Final = 0x20
 
@@ -32,20 +32,20 @@ def _text(text: str) -> bytes:
 
 
 def connect(client_id: str, user: str, password: str, keepalive_s: int, properties: bytes) -> bytes:
-    """It asks to keep the session. properties: with their length."""
+    """Encodes a CONNECT that keeps the session. `properties` must include their length prefix."""
     login = [user, password] if user and password else [user] if user else []
     head = _text("MQTT") + struct.pack(">BBH", 5, (0, 0x80, 0xC0)[len(login)], keepalive_s) + properties
     return _packet(0x10, head + b"".join(map(_text, (client_id, *login))))
 
 
 def subscribe(number: int, qos_by_filter: dict[str, int]) -> bytes:
-    """Without retained messages: a request would take effect again at each start."""
+    """Encodes a SUBSCRIBE that excludes retained messages, which would take effect again at each start."""
     wishes = (_text(each) + bytes((qos | _WITHOUT_RETAINED,)) for each, qos in qos_by_filter.items())
     return _packet(0x82, number.to_bytes(2) + b"\0" + b"".join(wishes))
 
 
 def publish(number: int, topic: str, payload: bytes) -> bytes:
-    """With QoS 1."""
+    """Encodes a PUBLISH with QoS 1."""
     return _packet(0x32, b"%b%b\0%b" % (_text(topic), number.to_bytes(2), payload))
 
 
@@ -54,7 +54,10 @@ def puback(number: int) -> bytes:
 
 
 def sized(data: bytes | bytearray, at: int) -> tuple[int, int]:
-    """Start and end of what follows a length at this place. Raises IndexError if the length is incomplete."""
+    """Decodes the length at `at`, and returns the start and end of the data that follows it.
+
+    Raises IndexError if the length is incomplete.
+    """
     if (size := data[at]) <= 0x7F:
         return at + 1, at + 1 + size
     size &= 0x7F
@@ -66,7 +69,7 @@ def sized(data: bytes | bytearray, at: int) -> tuple[int, int]:
 
 
 def published(first: int, body: bytes) -> tuple[str, bytes, int]:
-    """Topic, payload and number of a PUBLISH. The number is 0 with QoS 0."""
+    """Returns the topic, payload and packet id of a PUBLISH. The id is 0 with QoS 0."""
     at = 2 + int.from_bytes(body[:2])
     topic, number = body[2:at].decode(), 0
     if first & QOS:

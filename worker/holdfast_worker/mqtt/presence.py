@@ -1,4 +1,4 @@
-"""Notes in the documents whether devices are connected, and why their last request was rejected.
+"""Records in the documents whether devices are connected, and why their last request was rejected.
 
 Invariants:
 - Only a change is written, and the writes of each device and of all have a limited rate. Events are
@@ -31,16 +31,16 @@ from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import Run
 
 DEVICES_MAX, SHADOWS_MAX = 200_000, 100
-"""Of a bridge, and of one thing. Further ones stay unknown."""
+"""The most devices tracked per bridge, and named shadows per thing. Any further ones stay unknown."""
 BATCH, BATCH_S = 50, 0.1
 BURST, EVERY_S = 8, 30.0
-"""A device gets so many writes at once, and then one in this time. A departure does not wait for that."""
+"""The rate limit for one device: a burst of writes, and then one per interval. Disconnections are exempt."""
 RENEW_S, KEY_MS = 3.0, 10_000
 LATE_S: Final = 10.0
-"""So long a departure may wait for its write."""
+"""How long a disconnection may wait to be written."""
 CALL_S, LAST_CALL_S, PAUSE_S = 3.0, 0.5, 2.0
 LOGS_MAX: Final = 10
-"""Of rejected devices without a document, in each RENEW_S."""
+"""The maximum number of log lines, in each RENEW_S, about rejected devices that have no document."""
 
 log = logging.getLogger(__name__)
 _Events = tuple[tuple[float, pb.DeviceConnectionEvent], ...]
@@ -48,13 +48,13 @@ _Events = tuple[tuple[float, pb.DeviceConnectionEvent], ...]
 
 @dataclass(slots=True)
 class _Device:
-    """What the bridge knows of one. Times are monotonic.
+    """What the bridge knows about one device. Times are monotonic.
 
     Attributes:
-        may_show_connected: its document may show that in this run.
-        rested_at: from then on it has its whole BURST again.
-        shadows: the named ones that it has used.
-        events: those that are not sent yet, each with its time.
+        may_show_connected: Whether its document may show it as connected in this run.
+        rested_at: The time from which it has its whole BURST again.
+        shadows: The named shadows that it has used.
+        events: The events that have not been sent yet, each with its time.
     """
 
     is_connected: bool | None = None
@@ -71,9 +71,10 @@ class _Device:
 
 
 def _shortened(events: _Events) -> _Events:
-    """Keeps the first events, which show what was unusual, and the last ones.
+    """Drops events from the middle of a long list, keeping the first ones, which show what was unusual.
 
-    The last ones then reach back to the gap, so that a node does not take the gap for a calm soak time.
+    The later events are extended back over the gap, so that a node does not mistake the gap for a calm soak
+    time.
     """
     while len(events) > EVENTS_MAX:
         gap_at, later = events[2][0] - events[2][1].unnoticed_ms / 1000, []
@@ -94,15 +95,15 @@ class Presence:
         self._has_shadows = "named" in self._settings.allow
         self._devices: dict[str, _Device] = {}
         self._queue: list[tuple[float, str]] = []  # a heap, by the earliest time of the write
-        self._departures: dict[str, float] = {}  # of those that may show as connected; oldest first
-        self._eventful: dict[str, None] = {}  # those with events; oldest first
+        self._departures: dict[str, float] = {}  # devices that left but may show as connected, oldest first
+        self._eventful: dict[str, None] = {}  # devices with unsent events, oldest first
         self._id, self._numbers = secrets.randbits(64), count(1)
         self._has_log, self._has_key, self._logs = asyncio.Event(), False, 0
 
     # ---- the hot path ----
 
     def note_connection(self, thing: str, event: pb.DeviceConnectionEvent) -> None:
-        """From the broker's log."""
+        """Records an event from the broker's log for a thing and its named shadows."""
         self._has_log.set()
         if (device := self._find(thing)) is not None:
             now = monotonic()
@@ -116,7 +117,7 @@ class Presence:
             self._eventful[name] = None
 
     def note_request(self, device: str, rejection: str) -> None:
-        """rejection: empty if it was accepted."""
+        """Records the outcome of a request. `rejection` is empty if the request was accepted."""
         self.follow(device)
         if rejection:
             if (known := self._find(device)) is not None:
@@ -204,7 +205,10 @@ class Presence:
         return note
 
     async def _write(self, name: str) -> bool:
-        """False: the cluster has failed, and the device waits again."""
+        """Writes a device's state and events.
+
+        Returns False if the call failed and the device was queued again.
+        """
         if (device := self._devices.get(name)) is None:
             return True
         has_turn = not device.is_queued or name in self._departures
@@ -237,7 +241,7 @@ class Presence:
     # ---- the key that makes the notes valid ----
 
     async def _keep_key(self) -> None:
-        await self._drop_key()  # of an earlier run, which has missed what happened since
+        await self._drop_key()  # an earlier run's key is stale: that run has missed what happened since
         while True:
             if self._has_log.is_set():
                 await self._renew()
@@ -255,7 +259,7 @@ class Presence:
                 }
 
     async def _renew(self) -> None:
-        """Of two bridges of one namespace, the first keeps the key."""
+        """Creates or renews BRIDGE_KEY. If a namespace has two bridges, the first one keeps the key."""
         if monotonic() - next(iter(self._departures.values()), monotonic()) > LATE_S:
             self._id, self._has_key = secrets.randbits(64), False
             self._departures.clear()
@@ -278,7 +282,7 @@ class Presence:
                     self._enqueue(name, device)
 
     async def _drop_key(self) -> None:
-        """If this fails, the key expires."""
+        """Deletes BRIDGE_KEY if it belongs to this job. If that fails, the key expires."""
         client = self._run.client
         with suppress(HoldfastError):
             found = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=LAST_CALL_S)

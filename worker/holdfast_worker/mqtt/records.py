@@ -22,22 +22,25 @@ NO_WRITES: Final = (*FULL, Reason.READ_ONLY)
 
 
 class Records:
-    """Methods raise HoldfastError."""
+    """Reads and writes device documents as plain keys. Its methods raise HoldfastError."""
 
     def __init__(self, client: Client, home: int) -> None:
-        """home: as `Job.home`."""
+        """Creates a store for the namespace whose `Job.home` is `home`."""
         self._client, self._drawn = client, home
 
     async def read(self, device: str, *, at_ms: int = 0) -> Document:
-        """at_ms: the time of its changes, in place of the cluster's present time."""
+        """Reads a document linearizably.
+
+        Changes to it are stamped with `at_ms`, or with the cluster's current time if that is 0.
+        """
         found = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
         home, now_ms = home_and_time(self._client, self._drawn, key)
         return Document(device, found.value or b"", found.revision, at_ms or now_ms, home)
 
     async def write(self, document: Document, value: bytes, *, is_optional: bool = False) -> bool:
-        """False: another write came first.
+        """Writes `value`, from `document.encoded`, and returns False if another write came first.
 
-        value: from `document.encoded`. is_optional: a mirror or a full cluster may leave it out.
+        With `is_optional`, it is not an error if a mirror or a full cluster refuses the write.
         """
         swap = CompareAndSet(revision=document.key_revision, value=value, ends_with_revision=True)
         try:
@@ -51,7 +54,7 @@ class Records:
 
 
 def is_sealed(document: Document) -> bool:
-    """Whether it exists, and is no copy."""
+    """Returns whether the document exists and is not a copy."""
     return document.key_revision > 0 and not document.has_leapt
 
 

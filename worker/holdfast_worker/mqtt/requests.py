@@ -1,8 +1,8 @@
-"""Keeps the requests of devices in line, and answers them.
+"""Queues the requests of devices, and responds to them.
 
 Invariants:
 - The requests of one device are carried out one at a time, in the order of their arrival.
-- A request is acknowledged only after the cluster has answered it, and the broker has taken that answer.
+- A request is acknowledged only after the cluster has responded and the broker has accepted our response.
 """
 
 from __future__ import annotations
@@ -26,17 +26,24 @@ from holdfast_worker.mqtt.topics import NOBODY, Address, Settings
 from holdfast_worker.run import Run
 
 LINE_MAX, LINE_BYTES_MAX = 1000, 1 << 20
-"""Of the requests of one device that wait."""
+"""The limits on the number and size of one device's waiting requests."""
 WAITING_MAX: Final = 2 * UNACKNOWLEDGED_MAX
-"""The broker holds back requests with QoS 1 before this is reached."""
+"""The limit on all waiting requests. The broker holds back QoS 1 requests before it is reached."""
 WAITING_BYTES_MAX: Final = 64 << 20
 PATIENCE_S: Final = 45.0
-"""With a cluster that does not answer. A document recognizes a retry for a minute."""
+"""How long a request is retried while the cluster is unavailable.
+
+A document recognizes a retry for a minute.
+"""
 LEVEL_CHARS_MAX: Final = 4000
-"""No name has a longer spelling. The topic of an answer to more might exceed the limit of MQTT."""
+"""The length limit for the names in a topic, which no valid name exceeds.
+
+With longer names, the response's topic might exceed MQTT's limit.
+"""
 ALONE_S: Final = 15.0
-"""Two bridges with one user may share a session, which they take from each other within this time. So long, a
-request with another prefix is left for the other one.
+"""How long after the start a request with another prefix is left for another bridge.
+
+Two bridges with the same user may share a session, which they take from each other within this time.
 """
 NOT_FOUND: Final = 404
 
@@ -49,14 +56,14 @@ class _Waiting(NamedTuple):
 
 class _Line(deque[_Waiting]):
     bytes = 0
-    """Includes the request that is being carried out."""
+    """The total size of the payloads, including the request that is being carried out."""
 
 
 class Requests:
-    """See the module docstring.
+    """Keeps a queue of requests for each thing, and serves each queue in order.
 
     Attributes:
-        has_received: done once the broker has delivered any message.
+        has_received: A future that completes once the broker has delivered any message.
     """
 
     def __init__(
@@ -80,7 +87,10 @@ class Requests:
         self.has_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def rejections(self) -> str:
-        """For the job's status, as most firmware does not show them. Empty: there were none."""
+        """Summarizes the rejections for the job's status, because most firmware does not show them.
+
+        Returns an empty string if there were none.
+        """
         if self._last_rejected is None:
             return ""
         address, rejection = self._last_rejected
@@ -89,7 +99,7 @@ class Requests:
         return f"{self._rejected} of {self._run.items} requests rejected, last {last}"
 
     def receive(self, message: Message) -> None:
-        """Puts a message into the line of its device, unless a limit is reached."""
+        """Adds a message to its device's queue, unless a limit is reached."""
         if not self.has_received.done():
             self.has_received.set_result(None)
         address = self._settings.address_of(message.topic)
@@ -123,7 +133,7 @@ class Requests:
         line = self._lines[level]
         line.append(waiting)
         self._note(line, waiting, 1)
-        # The oldest gives way, so that the latest state of the device is stored.
+        # The oldest request is dropped, so that the device's latest state is stored.
         while len(line) > LINE_MAX or line.bytes > LINE_BYTES_MAX:
             self._note(line, oldest := line.popleft(), -1)
             detail = "too many later requests of this device are waiting"
@@ -156,7 +166,7 @@ class Requests:
         del self._lines[level]
 
     async def _answer(self, waiting: _Waiting) -> tuple[str, bytes]:
-        """Its topic and payload."""
+        """Carries out a request, and returns the topic and payload of the response."""
         message, address, request = waiting.message, waiting.address, None
         try:
             request = shadows.request_of(address.action, message.payload)
@@ -178,7 +188,10 @@ class Requests:
 
 
 def _identity(message: Message) -> str:
-    """The same if the broker delivers the message again. Firmware uses its tokens again."""
+    """Returns a request id that stays the same if the broker redelivers the message.
+
+    The client token would not do, because firmware reuses its tokens.
+    """
     return (
         f"mqtt {message.number} {zlib.crc32(message.payload)}" if message.number else secrets.token_urlsafe(9)
     )

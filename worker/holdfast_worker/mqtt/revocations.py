@@ -1,4 +1,4 @@
-"""Knows the things that are revoked by name. The bridge neither serves nor hears them.
+"""Tracks the things that are revoked by name, which the bridge ignores and sends nothing to.
 
 Invariants:
 - The bridge runs only while a node confirms the list. Nodes answer from their own copy of the permissions, so
@@ -22,11 +22,15 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_worker.run import RetryError, Run
 
 WAIT_MS: Final = 1000
-"""The node answers immediately when the permissions change, and otherwise after this time."""
+"""The long-poll time. The node responds at once when permissions change, and otherwise after this."""
 ANSWER_S: Final = 8.0
-"""A node that doubts its permissions holds calls for up to 4 s."""
+"""The timeout of a call. A node that doubts its permissions holds calls for up to 4 s."""
 PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
-"""Between calls. An older release, or a node with older permissions, sends the whole list immediately."""
+"""The pauses between calls.
+
+The longer one is for an older release, or a node with older permissions, which sends the whole list
+immediately.
+"""
 
 
 class Revocations:
@@ -38,11 +42,14 @@ class Revocations:
         self._version = self._incarnation = 0
 
     async def load(self) -> None:
-        """Call it before the first message."""
+        """Loads the list for the first time. Call it before handling the first message."""
         await self._update()
 
     async def follow(self, on_return: Callable[[], None]) -> None:
-        """Keeps the list up to date, until it is cancelled. on_return: is called when a thing leaves it."""
+        """Keeps the list up to date until it is cancelled.
+
+        `on_return` is called when a thing is no longer revoked.
+        """
         while True:
             before, is_current = self._keys, await self._update()
             if before is not self._keys and not before <= self._keys:
@@ -53,7 +60,7 @@ class Revocations:
         return bool(self._keys) and revocation_key(thing) in self._keys
 
     async def _update(self) -> bool:
-        """Returns whether the node will wait for a change the next time."""
+        """Refreshes the list, and returns whether the node will wait for a change on the next call."""
         if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
             self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
         answer = await self._ask()

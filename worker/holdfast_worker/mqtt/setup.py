@@ -10,7 +10,10 @@ from holdfast_worker.procedures import FAILING, ObstacleError, ProcedureError, T
 
 
 async def create(tracker: Tracker, job: Job, *, replace: bool) -> Entry:
-    """A new job that fails at its first attempt is deleted again."""
+    """Creates or replaces a bridge job, and waits for it to start.
+
+    A new job that fails at its first attempt is deleted again.
+    """
     await tracker.client_for(job).devices.get_schema()  # fails unless the namespace can have devices
     existing = await tracker.predecessor(job, replace=replace)
     await _check_is_alone(tracker, job)
@@ -26,7 +29,10 @@ async def create(tracker: Tracker, job: Job, *, replace: bool) -> Entry:
 
 
 async def _check_is_alone(tracker: Tracker, job: Job) -> None:
-    """Two bridges on the same topics would both answer, each from its own documents."""
+    """Raises ObstacleError if another bridge serves the same topics at this broker.
+
+    Both would respond, each from its own documents.
+    """
     for other in (entry.job for entry in await tracker.jobs.entries() if entry.job.path != job.path):
         place = other.kind, other.destination, other.settings.get("prefix", DEFAULT_PREFIX)
         if place == (KIND, job.destination, job.settings["prefix"]):

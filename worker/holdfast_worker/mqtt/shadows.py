@@ -1,4 +1,4 @@
-"""The payloads of AWS's shadows: reads requests, and builds answers. Their times are in seconds."""
+"""Parses requests and builds responses in the format of AWS's shadows, with times in seconds."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ TOKEN_BYTES_MAX: Final = 64
 SECTIONS: Final = ("desired", "reported")
 TOO_LARGE: Final = "The payload exceeds the maximum size allowed"
 TOO_DEEP: Final = f"JSON contains too many levels of nesting; maximum is {patches.LEVELS_MAX - 2}"
-"""A section is two levels down in its payload."""
+"""The message for excessive nesting. It subtracts the two levels above a section in the payload."""
 FORM_CHARS_MAX: Final = 4096
 _EMPTY: Final = ("", "{}")
 _TOKEN: Final = re.compile(rb'"clientToken"\s{0,8}:\s{0,8}"([ !#-\[\]-~]{1,64})"')
 
 
 class Rejected(Exception):
-    """The answer on a topic `rejected`. Code and message are AWS's; `detail` names the cause."""
+    """A response for the `rejected` topic. The code and message are AWS's, and `detail` gives the cause."""
 
     def __init__(self, code: int, message: str, detail: str = "") -> None:
         super().__init__(message)
@@ -39,14 +39,14 @@ class Rejected(Exception):
 
 @dataclass
 class Request:
-    """A checked payload.
+    """A validated request payload.
 
     Attributes:
-        state: a patch for each section. None empties the section.
-        since: of a sync: the device's point.
-        identity: of its receipt in the document.
-        is_replay: the broker has delivered it before, perhaps to another bridge.
-        may_be_stored: an earlier attempt may have left that receipt.
+        state: A patch for each section. None empties the section.
+        since: The device's point, in a sync request.
+        identity: The id of the request's receipt in the document.
+        is_replay: Whether the broker has delivered the request before, perhaps to another bridge.
+        may_be_stored: Whether an earlier attempt may have left the receipt.
     """
 
     token: str | None = None
@@ -59,13 +59,13 @@ class Request:
 
 
 def guess_token(payload: bytes) -> str | None:
-    """For the answer to a payload that is not parsed, or cannot be."""
+    """Extracts the client token from a payload that was not or cannot be parsed."""
     found = _TOKEN.search(payload)
     return found[1].decode() if found else None
 
 
 def request_of(action: str, payload: bytes) -> Request:
-    """Raises Rejected."""
+    """Parses and validates a request payload, or raises Rejected."""
     body = _deletion_of(payload) if action == "delete" else _body_of(payload, is_optional=action != "update")
     request = Request(body.get("clientToken"), version=body.get("version"), since=body.get("since") or "")
     token, version = request.token, request.version
@@ -88,7 +88,7 @@ def request_of(action: str, payload: bytes) -> Request:
 
 
 def _deletion_of(payload: bytes) -> Json:
-    """AWS ignores its content, but for the token."""
+    """Parses the payload of a delete, of which AWS ignores everything except the token."""
     try:
         return {"clientToken": _body_of(payload, is_optional=True).get("clientToken")}
     except Rejected:
@@ -96,7 +96,7 @@ def _deletion_of(payload: bytes) -> Json:
 
 
 def _body_of(payload: bytes, *, is_optional: bool) -> Json:
-    payload = payload.removesuffix(b"\0")  # firmware in C may send the end of its string
+    payload = payload.removesuffix(b"\0")  # firmware in C may send the terminating NUL
     if is_optional and not payload.strip():
         return {}
     try:
@@ -125,7 +125,7 @@ def _state_of(body: Json) -> dict[str, Json | None]:
 
 
 def is_acknowledgement(patch: Json | None, desired: Json) -> bool:
-    """Whether a patch of `desired` only deletes values, or repeats them."""
+    """Returns whether a patch of `desired` only deletes values or repeats them."""
     return all(
         value is None or ((wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value))
         for path, value in patches.fields(patch or {}).items()
@@ -136,10 +136,10 @@ def is_acknowledgement(patch: Json | None, desired: Json) -> bool:
 
 
 class View(NamedTuple):
-    """What a device sees of its document. It never sees labels.
+    """The part of a document that its device sees, which never includes labels.
 
     Attributes:
-        sections: by name, each that is not empty: its JSON, and the times of its fields in their order.
+        sections: The non-empty sections by name, each as its JSON and the times of its fields in order.
     """
 
     device: str
@@ -151,7 +151,7 @@ class View(NamedTuple):
 
 
 def visible(version: int, hidden_versions: int) -> int:
-    """The version that a device sees."""
+    """Returns the version that a device sees."""
     return (version - hidden_versions) % (1 << 32)
 
 
@@ -164,7 +164,10 @@ def view_of_message(document: DeviceDocument) -> View:
 
 
 def view_of(document: Document, before_report: View | None = None) -> View:
-    """before_report: its view when only `reported` differed."""
+    """Returns the device's view of a document.
+
+    If only `reported` has changed, pass the earlier view as `before_report` to reuse its desired section.
+    """
     record, sections = document.record, dict[str, tuple[str, tuple[int, ...]]]()
     created_ms = record.created_ms
     for name in SECTIONS:
@@ -177,7 +180,7 @@ def view_of(document: Document, before_report: View | None = None) -> View:
 
 
 def encoded(body: str, token: str | None = None) -> bytes:
-    """The payload, with the time and the token of the request. body: the members of an object."""
+    """Builds a payload from the JSON members in `body`, the current time and the request's token."""
     more = "" if token is None else f',"clientToken":{encode_basestring(token)}'
     return f'{{{body}{"," if body else ""}"timestamp":{int(time.time())}{more}}}'.encode()
 
@@ -187,7 +190,10 @@ def members(body: Json) -> str:
 
 
 def _times(values: Json, times: Iterator[int]) -> str:
-    """Has the shape of the values, with the next time in place of each field. An array is one field."""
+    """Returns JSON in the shape of `values`, with the next time in place of each field.
+
+    An array counts as one field.
+    """
     parts = []
     for name, value in values.items():
         if type(value) is dict and value:
@@ -215,13 +221,13 @@ def _metadata(text: str, times: tuple[int, ...]) -> str:
 
 @lru_cache(maxsize=256)  # the devices of a fleet have the same fields
 def _form(names: tuple[str, ...]) -> str:
-    """Of the metadata of a section without objects and arrays."""
+    """Returns a format string for the metadata of a section without objects or arrays."""
     parts = [encode_basestring(name).replace("%", "%%") + ':{"timestamp":%d}' for name in names]
     return f"{{{','.join(parts)}}}"
 
 
 def snapshot(view: View, differing: Json | None = None) -> str:
-    """For get/accepted, with the delta; and `previous` or `current` on update/documents."""
+    """Builds the body of get/accepted, or the `previous` or `current` part of update/documents."""
     state = [f'"{name}":{text}' for name, (text, _) in view.sections.items()]
     state += [f'"delta":{patches.dumps(differing)}'] if differing else []
     metadata = ",".join([f'"{name}":{_metadata(*section)}' for name, section in view.sections.items()])
@@ -229,14 +235,14 @@ def snapshot(view: View, differing: Json | None = None) -> str:
 
 
 def documents(previous: View | None, current: View) -> str:
-    """For update/documents."""
+    """Builds the body of update/documents."""
     return (
         f'"previous":{{{snapshot(previous)}}},' if previous else ""
     ) + f'"current":{{{snapshot(current)}}}'
 
 
 def delta(view: View, differing: Json) -> str:
-    """For update/delta."""
+    """Builds the body of update/delta."""
     text, times = view.sections.get("desired", ("{}", ()))
     known = dict(zip(patches.fields(patches.loads(text)), times, strict=False))
     metadata = _times(differing, (known.get(path, 0) for path in patches.fields(differing)))
@@ -244,7 +250,7 @@ def delta(view: View, differing: Json) -> str:
 
 
 def accepted(state: Json, version: int) -> str:
-    """For update/accepted. state: the patches of the update."""
+    """Builds the body of update/accepted, in which `state` holds the patches of the update."""
     return (
         f'"state":{patches.dumps(state)},"metadata":{_one_time(state, int(time.time()))},"version":{version}'
     )

@@ -17,16 +17,16 @@ DEFAULT_PREFIX: Final = "$aws/things"
 PREFIX_BYTES_MAX: Final = 256
 ACTIONS: Final = ("get", "update", "delete", "sync")
 NOBODY: Final = "%"
-"""The spelling of no device."""
+"""A topic level that is not the spelling of any device."""
 
-# What has a meaning in topics, and the characters for which a broker may close the connection.
+# These characters have a meaning in topics, or may make a broker close the connection.
 _NONCHARACTERS: Final = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
 _SPECIAL: Final = re.compile(f"[%/+#\0-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
 _NAMED: Final = re.compile(r"([^/]+)/([A-Za-z0-9:_$-]{1,64})")
 
 
 def spelling(device: str) -> str:
-    """The device's name as a level of a topic."""
+    """Percent-encodes a device's name for use as a topic level."""
     return _SPECIAL.sub(lambda found: quote(found[0], safe=""), device)
 
 
@@ -34,8 +34,8 @@ class Address(NamedTuple):
     """The parts of a request's topic.
 
     Attributes:
-        level: should be the spelling of a device.
-        shadow: the name of a named shadow. None: it is the classic one.
+        level: The topic level that should be the encoded name of a thing.
+        shadow: The name of a named shadow, or None for the classic shadow.
     """
 
     level: str
@@ -53,10 +53,10 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True)
 class Settings:
-    """Of the job. Raises ValueError.
+    """The settings of a bridge job. An invalid prefix raises ValueError.
 
     Attributes:
-        allow: what devices may do beyond reading and reporting.
+        allow: What devices may do beyond reading and reporting.
     """
 
     prefix: str = DEFAULT_PREFIX
@@ -79,7 +79,7 @@ class Settings:
             raise ValueError(f"the prefix has {size} bytes, at most {PREFIX_BYTES_MAX} are allowed")
 
     def thing_of(self, device: str) -> str:
-        """The name under which the broker knows the device."""
+        """Returns the name under which the broker knows the device."""
         named = _NAMED.fullmatch(device) if "named" in self.allow else None
         return named[1] if named else device
 
@@ -89,16 +89,22 @@ class Settings:
         return f"{self.prefix}/{spelling(thing)}/{shadow}/{action}"
 
     def is_spelled(self, address: Address) -> bool:
-        """Whether it is the one address of its device."""
+        """Returns whether this is the canonical address of its device."""
         thing = self.thing_of(address.device)
         return spelling(thing) == address.level and (thing == address.device) == (address.shadow is None)
 
     def filters(self) -> list[str]:
-        """For all requests. Those that are not allowed are taken too, so that they get an answer."""
+        """Returns the topic filters for all requests.
+
+        Forbidden requests are included, so that they get a response.
+        """
         return [f"{self.prefix}/+/shadow/{named}{action}" for named in ("", "name/+/") for action in ACTIONS]
 
     def address_of(self, topic: str) -> Address | None:
-        """None: it is no request. The session at the broker may have subscriptions of an earlier prefix."""
+        """Parses a request's topic, or returns None for any other topic.
+
+        The session at the broker may still have subscriptions for an earlier prefix.
+        """
         if not topic.startswith(self.prefix + "/"):
             return None
         match topic[len(self.prefix) + 1 :].split("/"):

@@ -30,11 +30,11 @@ from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
-"""A step has the devices that the rate allows in this time."""
+"""A step covers as many devices as the rate allows in this time."""
 REST_S_MIN, REST_S_MAX = 0.25, 2.0
-"""Between two counts of a small fleet."""
+"""The bounds of the pause between two counts of a small fleet."""
 REST_FACTOR, IDLE_REST_FACTOR = 2, 9
-"""Between two counts, nodes rest at least so many times as long as the last one took.
+"""The minimum pause between two counts, as a multiple of the time that the last count took.
 
 A rollout is idle if it is standing, or lacks answers. Either may last for days.
 """
@@ -57,7 +57,7 @@ async def work(run: Run) -> None:
 
 
 class Rollout:
-    """One call of `work`."""
+    """Drives a rollout for one attempt of its job."""
 
     def __init__(self, run: Run, admin: Admin) -> None:
         self._run, self._admin, self._settings = run, admin, run.settings(Settings)
@@ -130,7 +130,7 @@ class Rollout:
         await self._save()
 
     async def _count(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> Tally:
-        """Surveys all devices. Those with an outcome in `actions` get a step."""
+        """Counts all devices by outcome, and applies `actions` to the devices with a matching outcome."""
         state, plan = self._state, self._plan
         counts, times_ms, place, busy_s = Counter[str](), list[int](), b"", 0.0
         kept_bad = 0
@@ -151,7 +151,7 @@ class Rollout:
             place = page.next
             times_ms.append(page.now_ms)
             self._report()
-        if not plan.standing:  # where a device is given the change each time that it joins
+        if not plan.standing:  # a standing rollout gives a device the change each time that it joins
             counts[DELETED] = max(0, state.given - counts.total() + counts[Outcome.WAITING])
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
         state.kept_bad = kept_bad
@@ -175,7 +175,7 @@ class Rollout:
         return await self._admin.rollouts_survey(request, timeout_s=CALL_S)
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:
-        """Returns their outcomes afterwards."""
+        """Saves and runs one step on these devices, and returns the counts of their new outcomes."""
         state = self._state
         if action is Action.GIVE:
             await asyncio.sleep(self._give_at - self._clock())
@@ -210,7 +210,10 @@ class Rollout:
 
 
 def _with_refusals(counts: dict[str, int]) -> dict[str, int]:
-    """After an undo, a device that still has the change is one whose earlier values were refused."""
+    """Recounts as refused the devices that still have the change after an undo.
+
+    Their earlier values must have been refused.
+    """
     result = Counter[str]()
     for outcome, count in counts.items():
         has_it = outcome in _HAVE_IT and outcome != Outcome.OVERRIDDEN

@@ -17,17 +17,22 @@ from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
 
 QUIET_MS_MIN: Final = 10_000
-"""However short the deadline is, devices have so long to fetch before they are taken to be offline."""
+"""The minimum time that devices have to fetch before they count as offline, whatever the deadline."""
 SEARCHES: Final = 3
-"""Of a stage, each over all devices: for the lowest ranks, for all that can prove something, for the rest."""
+"""The number of passes over all devices in a stage.
+
+They select the lowest ranks, then all devices that can prove something, and then the rest.
+"""
 
 
 class Settings(Struct):
-    """As the node has stored them.
+    """The settings of a rollout, as the node has stored them.
 
     Attributes:
-        total, canary, counts: devices at the start.
-        cuts: the ranks up to which there were as many devices as the canary, twice as many, and so on.
+        total: The number of devices at the start.
+        canary: The number of devices in the first stage.
+        counts: The number of devices with each outcome at the start.
+        cuts: The ranks up to which there were as many devices as the canary, twice as many, and so on.
     """
 
     plan: dict[str, Any]
@@ -39,21 +44,24 @@ class Settings(Struct):
 
 
 class State(Struct, kw_only=True):
-    """What the job saves. Nodes read the fields up to `kept_bad`.
+    """The state that the job saves. Nodes read the fields up to `kept_bad`.
 
     Attributes:
-        step: the number of the latest step, which does `action` to the devices in `batch`.
-        batch: empty once the step is finished.
-        ended: done, standing, aborted or undone; empty before. generation: of the job at that time.
-        reason: why it aborts by itself. problem: why it can neither grow nor end.
-        kept_bad: as in RolloutsSurveyResponse.
-        given: how many devices have ever got the change, without those in `batch`.
-        search, page: how many searches of this stage are finished, and where the next one continues.
-        has_searched_again: for devices that appeared after the searches had passed them.
-        fetched: the most devices that a count has found to have fetched the change.
-        news_ms: when that number last rose, or devices were written. 0: at the next count.
-        enough_ms: since when enough devices have fetched it for a decision. 0: they have not.
-        lead_before: `Tally.lead` at the start of the stage.
+        step: The number of the latest step, which applies `action` to the devices in `batch`.
+        batch: The devices of that step. It is empty once the step is finished.
+        ended: "done", "standing", "aborted" or "undone", or empty until then.
+        generation: The job's generation when the rollout ended.
+        reason: Why the rollout is aborting by itself.
+        problem: Why the rollout can neither grow nor end.
+        kept_bad: The total of `RolloutsSurveyResponse.kept_bad` in the last count.
+        given: How many devices have ever received the change, not counting `batch`.
+        search: How many searches of this stage are finished.
+        page: Where the current search continues.
+        has_searched_again: Whether the searches were repeated, for devices that appeared behind them.
+        fetched: The highest number of devices that any count found to have fetched the change.
+        news_ms: When that number last rose or devices were written, or 0 to set it at the next count.
+        enough_ms: Since when enough devices have fetched the change for a decision, or 0 if they have not.
+        lead_before: The value of `Tally.lead` at the start of the stage.
     """
 
     step: int = 0
@@ -82,7 +90,10 @@ class State(Struct, kw_only=True):
         return max(0, self.limit - self.given) if self.search < SEARCHES else 0
 
     def next_search(self, settings: Settings) -> int:
-        """Returns its highest rank. A stage with room for all devices prefers none."""
+        """Returns the highest rank that the next search selects.
+
+        A stage that is large enough for all devices skips to the last search.
+        """
         if self.limit >= settings.total:
             self.search = SEARCHES - 1
         cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
@@ -106,7 +117,10 @@ class Tally(NamedTuple):
 
     @property
     def answered(self) -> int:
-        """With those that reported the values before. They are written only when no others are left."""
+        """The number of devices that are judged, or that had already reported the values.
+
+        The latter are written only when no others are left.
+        """
         return self.judged + self.counts[Outcome.UNCHANGED]
 
     @property
@@ -115,13 +129,16 @@ class Tally(NamedTuple):
 
     @property
     def lead(self) -> int:
-        """It is back at its value from before a stage when half of that stage has fetched the change."""
+        """The number of devices that have fetched the change, minus the number that are pending.
+
+        It returns to its value from before a stage when half of that stage has fetched the change.
+        """
         return self.fetched - self.counts[Outcome.PENDING]
 
 
 def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
     """Lets the rollout abort, grow, end or wait, by changing its state."""
-    if plan.standing:  # it deletes nothing, so these have left its group
+    if plan.standing:  # it deletes nothing, so kept devices have left its group
         del tally.counts[Outcome.KEPT]
     state.given, state.problem = max(state.given, tally.have_it), ""  # a restore may have set it back
     # The first few answers must not decide alone, so they count as a share of the whole canary.
@@ -145,7 +162,7 @@ def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tal
 
 
 def _has_passed(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> bool:
-    """Once the stage has settled, its failures count as a share of those that have answered."""
+    """Returns whether the stage has settled without too many failures among the judged devices."""
     is_settled = _is_settled(state, plan, tally, is_last=is_last)
     return is_settled and not _has_failed(state, plan, tally, tally.judged)
 
@@ -169,7 +186,7 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool
 
 
 def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> bool:
-    """If so, the state gets the reason."""
+    """Returns whether too many devices have failed, and if so records the reason in the state."""
     # A new device may lack what the schema asks for. That must not end the defaults of its group.
     refused = 0 if plan.standing else tally.counts[Outcome.REFUSED]
     failed = tally.counts[Outcome.FAILED] + refused
@@ -181,7 +198,11 @@ def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> b
 
 
 def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> bool:
-    """Whether enough devices have fetched the change or no more do, and those have answered."""
+    """Returns whether the stage is ready to be judged.
+
+    It is once enough devices have fetched the change, or no more are doing so, and they have had time to
+    answer.
+    """
     is_enough = tally.lead >= state.lead_before
     if is_last:  # nothing is judged after it, so the pending devices must be too few to abort it
         doubtful = tally.counts[Outcome.PENDING] + tally.counts[Outcome.FAILED]
@@ -190,7 +211,8 @@ def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
     if not state.news_ms or tally.fetched > state.fetched:
         state.news_ms, state.fetched = tally.ended_ms, max(state.fetched, tally.fetched)
     waited_ms = tally.began_ms - (state.enough_ms or state.news_ms)
-    # Failures are weighed also while later devices are trying. The earlier ones answer in this time.
+    # Failures are also weighed while later devices are still trying. The earlier ones answer within this
+    # time.
     trial_ms = plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
     if tally.counts[Outcome.TRYING] and waited_ms < trial_ms:
         return False

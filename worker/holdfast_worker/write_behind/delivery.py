@@ -40,10 +40,10 @@ from holdfast_worker.write_behind.position import Position
 from holdfast_worker.write_behind.storing import Storing
 
 GAP_S: Final = 0.02
-"""Between the starts of transactions that are not full, so that a busy job makes few and large ones."""
+"""The minimum interval between transactions that are not full, so that a busy job batches rows."""
 FULL_ROWS: Final = 1000
 IDLE_S: Final = 1.0
-"""After so long without a change, the job writes its notes once more, and then leaves the database alone."""
+"""The idle time after which the job writes its notes once more, and then leaves the database alone."""
 SWEEP_S: Final = 30.0
 """The longest pause after a search for marks that can go. A search may have been slow due to an outage."""
 MARKS_MAX, SWEEP_REST = 100, 10
@@ -51,19 +51,25 @@ MARKS_MAX, SWEEP_REST = 100, 10
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
 """Between these limits, the pause after a pass is twice as long as the pass."""
 DUE_MAX: Final = 16
-"""A page with more removals is not stored in its real order, which costs transactions for each of them."""
+"""The most removals in a page that is stored in its true order, which costs transactions for each."""
 SHARD_READ_S: Final = 1.0
-"""For the read that finds a page's shard. The page waits for it, and a rate limit may hold it back."""
+"""The timeout of the read that finds a page's shard.
+
+The page waits for this read, and a rate limit may delay it.
+"""
 DIFFERENCES_MAX: Final = 10
 RECOUNT_MS: Final = 10_000
-"""A counter that gets the number of its row lives at least so long, or it could expire at each try."""
+"""The minimum time to live of a counter to which its row's number is added.
+
+Otherwise it could expire at each attempt.
+"""
 SETTLING_LEVEL: Final = 7
 """The feature level of Increment.settles."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
 
 class Store(Protocol):
-    """As `Storing.store`, but it also saves the position."""
+    """A function that stores changes like `Storing.store`, and also saves the position."""
 
     async def __call__(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
@@ -71,13 +77,13 @@ class Store(Protocol):
 
 
 class Delivery:
-    """Works on the queue for as long as a claim holds.
+    """Delivers the queue to the table for as long as a claim holds.
 
     Attributes:
-        turn: held by the task that uses the table.
-        retried: how many of the rows that are set aside the last pass has stored, and left.
-        has_scanned: set when `retried` is known.
-        differences: the latest keys that have stayed though their rows differ, each with a column.
+        turn: The lock that a task holds while it uses the table.
+        retried: How many set-aside rows the last pass stored, and how many it left.
+        has_scanned: Set once `retried` is known.
+        differences: The latest keys that stayed cached although their rows differ, each with a column.
     """
 
     def __init__(self, run: Run, consumer: Consumer, storing: Storing, store: Store) -> None:
@@ -96,7 +102,7 @@ class Delivery:
     # ---- pages ----
 
     async def hand_in(self, page: ChangePage) -> Refusals:
-        """The handler for `follow`."""
+        """Queues a page for storing, and returns its refusals once it is stored."""
         self._waiting.put_nowait((page, stored := asyncio.get_running_loop().create_future()))
         reasons: Refusals = await stored
         outdated = self._outdated(page.changes, reasons)
@@ -111,7 +117,7 @@ class Delivery:
         return reasons
 
     async def store_pages(self) -> None:
-        """The pages of all ranges that wait share a transaction. It runs until it is cancelled."""
+        """Stores pages until it is cancelled, with one transaction for all pages that are waiting."""
         while True:
             batch = [await self._waiting.get()]
             began = time.monotonic()
@@ -151,13 +157,19 @@ class Delivery:
         return []
 
     async def _may_have_put_off_writes(self) -> bool:
-        """Asks the queue, because `order` knows none of them until the first pass."""
+        """Returns whether any write may be put off.
+
+        It reads the queue, because `order` knows no such writes until the first pass.
+        """
         aside = await self._changes.take(self._consumer, refused=True, limit=200)
         writes = [each for each in aside.changes if each.value is not None]
         return bool(aside.next) or any(each.refusal.startswith(NOT_YET) for each in writes)
 
     async def _has_original_shard(self, key: bytes) -> bool:
-        """A shard that is newer than the queue may come from a merge, which mixes unrelated revisions."""
+        """Returns whether the key's shard is older than the queue.
+
+        A newer shard may come from a merge, which mixes unrelated revisions.
+        """
         shard = await present_shard(self._client, key, timeout_s=SHARD_READ_S)
         return shard is not None and shard.epoch < self._consumer.id  # an id is an epoch
 
@@ -196,7 +208,7 @@ class Delivery:
         return True
 
     async def _put_sum(self, change: Change, number: int, ttl_ms: int | None) -> None:
-        """It has no effect if another increment has come first."""
+        """Puts the sum of the row's number and the counter, unless another increment has come first."""
         key, counted, client = change.key, int(change.value or 0), self._client
         # This brings back a key that has left the cache, from its queued change. After a removal it fails.
         again = Step.increment(key, 0, initial=counted ^ 1, minimum=counted, maximum=counted, ttl_ms=ttl_ms)
@@ -205,7 +217,11 @@ class Delivery:
             await client.txn([Compare.revision(key, 0)], [again])
 
     async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
-        """Records them before the refusal is confirmed, since a later write of the key inherits them."""
+        """Records the marks of refused changes.
+
+        This must precede the confirmation of the refusal, because a later write of the key inherits the
+        marks.
+        """
         marks = set()
         for change in _refused(changes, reasons):
             is_of_removal = change.value is None or OF_REMOVAL in reasons[change.key]
@@ -265,7 +281,7 @@ class Delivery:
                 await asyncio.sleep(IDLE_S)
 
     async def retry_put_off(self) -> None:
-        """Makes passes while changes arrive or are put off. It runs until it is cancelled."""
+        """Retries put-off rows in passes, whenever there is work, until it is cancelled."""
         while True:
             self._has_work.clear()
             began, must_go_on = time.monotonic(), True
@@ -284,7 +300,7 @@ class Delivery:
                 await self._has_work.wait()
 
     async def _pass(self) -> bool:
-        """Returns whether another pass is needed."""
+        """Makes one pass over the put-off rows, and returns whether another is needed."""
         row, neighbours = self._table.position_row, self._table.neighbours
         if self.order.is_waiting:
             await self._peers.find_unclaimed(neighbours.linked)
@@ -309,7 +325,10 @@ class Delivery:
         return self.order.is_waiting or is_watched
 
     async def look_around(self) -> tuple[int, dict[Name, Position]]:
-        """Calls `Table.look_around`. Raises Unusable if this job is unsafe beside the others."""
+        """Returns the database's time and the other jobs' positions.
+
+        Raises Unusable if this job is unsafe beside the others.
+        """
         async with self.turn:
             now_ms, positions = await self._storing.call(self._table.look_around)
         if self._table.mapping.accepts is not None:  # older jobs report the risk `cascades`
@@ -347,7 +366,7 @@ def _refused(changes: Sequence[Change], reasons: Refusals) -> list[Change]:
 
 @contextlib.contextmanager
 def outages_pass() -> Iterator[None]:
-    """A shard that is down must not hold up the pages of others."""
+    """Suppresses transient errors, so that a shard that is down does not hold up the others' pages."""
     try:
         yield
     except HoldfastError as problem:

@@ -31,7 +31,10 @@ from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
 DOUBT_S: Final = 10.0
-"""A job reports that it works after its first round and scan, or this time. A claim passes despite locks."""
+"""How long a job waits for its first round and scan before it reports that it is running anyway.
+
+The claim is no proof, because it succeeds despite locks.
+"""
 REPORT_S: Final = 0.5
 
 _GAPS: Final = {
@@ -41,7 +44,7 @@ _GAPS: Final = {
 
 
 async def work(run: Run) -> None:
-    """See run.py."""
+    """Runs one attempt of a write-behind job, under the contract in run.py."""
     try:
         job = WriteBehind(run)
         async with contextlib.aclosing(job):
@@ -56,7 +59,7 @@ async def work(run: Run) -> None:
 
 
 class WriteBehind:
-    """One call of `work`."""
+    """Wires together and runs the components of a write-behind job for one attempt."""
 
     def __init__(self, run: Run) -> None:
         assert isinstance(run.destination, Database), "checked by kinds.py"
@@ -64,7 +67,7 @@ class WriteBehind:
         self._settings = settings = run.settings(Settings)
         prefix = settings.prefix_bytes
         self._consumer = Consumer(run.job.consumer, settings.consumer_id, settings.incarnation, prefix)
-        # A table that is dropped later is not created again: its rows would be missing without a word.
+        # A table that is dropped later is not created again, because its rows would silently be missing.
         is_first = run.state.get("term") != settings.term
         self._table = Table(
             run.destination.url, settings.mapping, prefix, creates=settings.creates_table and is_first,

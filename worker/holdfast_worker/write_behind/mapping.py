@@ -1,4 +1,4 @@
-"""Which part of a key or value goes into which column, and how users write that."""
+"""The mapping from parts of keys and values to columns, and the parsers for its syntax."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 SECTIONS: Final = ("desired", "reported", "labels")
 DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
 TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
-"""For the columns of a table that the job creates."""
+"""The column types that are available for a table that the job creates."""
 RISKS: Final = {
     "old-level": "below feature level 5, a write hides a queued removal, and an increment can reset its row",
     "missing-as-null": "a field that a value lacks or misspells empties its column",
@@ -28,9 +28,9 @@ RISKS: Final = {
     "hidden-rows": "the removal of a row that the worker cannot see counts as stored",
     "inheritance": "a key may have several rows, which are all changed",
 }
-"""What a job refuses, unless `--accept` names it."""
+"""The risks that a job refuses unless `--accept` names them."""
 FORMER_RISKS: Final = ("changing-triggers", "converted-values")
-"""`--accept` still takes these, though no job refuses them."""
+"""The names that `--accept` still allows, although no job refuses these risks any more."""
 
 _NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
 _PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
@@ -39,7 +39,10 @@ _QUOTING: Final = 'if a name contains . , : or =, put it in double quotes: "a.b"
 
 
 class Source(msgspec.Struct, frozen=True):
-    """What a column gets. path: of a JSON field; empty: the whole value. type: one of TYPES, or empty."""
+    """The source of one column's value.
+
+    `path` names a JSON field, or is empty for the whole value. `type` is one of TYPES, or empty.
+    """
 
     column: str
     path: tuple[str, ...] = ()
@@ -47,16 +50,16 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Mapping(msgspec.Struct, frozen=True):
-    """A table and what it gets.
+    """Describes how keys and values are stored in a table.
 
     Attributes:
-        schema: empty: where the database finds the table.
-        key: the column for the key, or one for each of its parts. Absent: the primary key.
-        sources: empty: the column `value`, or the sections of a device.
-        devices: the values are device documents.
-        rounds: SQLite's integer columns round fractions, and a number that is too small becomes 0.
-        only_updates: rows are neither added nor deleted.
-        accepts: names in RISKS. None: the job is older than these refusals, and only reports its risks.
+        schema: The table's schema, or an empty string to let the database find the table.
+        key: The column for the key, or one for each of its parts. None means the primary key.
+        sources: The other columns. If empty, the column `value` or the sections of a device are used.
+        devices: Whether the values are device documents.
+        rounds: Whether SQLite's integer columns round fractions, and a number that is too small becomes 0.
+        only_updates: Whether rows are only updated, and never added or deleted.
+        accepts: The accepted RISKS, or None if the job predates these checks and only reports its risks.
     """
 
     table: str
@@ -88,7 +91,7 @@ class Mapping(msgspec.Struct, frozen=True):
 
 
 def has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
-    """Whether these paths of fields cover all of a JSON value."""
+    """Returns whether these field paths cover the whole JSON value."""
     if () in paths:
         return True
     return isinstance(value, dict) and all(
@@ -97,7 +100,7 @@ def has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
 
 
 def table_of(text: str) -> tuple[str, str]:
-    """The schema and the table in `[SCHEMA.]TABLE`. Raises ValueError."""
+    """Parses `[SCHEMA.]TABLE` into a schema and a table, or raises ValueError."""
     if not re.fullmatch(_PATH, text) or len(names := _names(text)) > 2:
         raise ValueError(f"{text!r} is not TABLE or SCHEMA.TABLE; {_QUOTING}")
     return names[0] if len(names) == 2 else "", names[-1]

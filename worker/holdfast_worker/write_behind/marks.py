@@ -13,13 +13,16 @@ from holdfast.changes import Change
 
 
 class Mark(NamedTuple):
-    """A removal, an insert or a series of increments. revision: `removed_at` or `assumed_at`."""
+    """Identifies a removal, an insert or a series of increments, by `removed_at` or `assumed_at`."""
 
     key: bytes
     revision: int
 
     def refused(self) -> Mark:
-        """Records that it was refused, not applied. Position rows store pairs, so the sign tells that."""
+        """Returns the mark that says "refused" instead of "applied".
+
+        Position rows store only pairs, so a negative revision encodes that.
+        """
         return Mark(self.key, -abs(self.revision))
 
 
@@ -28,7 +31,7 @@ def removed_at(change: Change) -> int:
 
 
 def assumed_at(change: Change) -> int:
-    """The revision of the first write that has assumed something about the row; 0: none has."""
+    """Returns the revision of the first write that assumed something about the row, or 0 if none did."""
     return change.counted_at or change.inserted_at
 
 
@@ -54,13 +57,13 @@ class Sweep:
             self._unseen -= marks_of(changes)
 
     def begin_scan(self, applied: Iterable[Mark], tried_ms: int) -> None:
-        """tried_ms: up to which time the rounds have come."""
+        """Begins a scan of the refused changes. `tried_ms` is the time that the rounds have reached."""
         if not self._unseen:
             self._unseen, self._scanned_ms = set(applied), 0
         self._tried_ms = tried_ms
 
     def end_scan(self, complete_ms: int) -> set[Mark]:
-        """Returns those that are gone. complete_ms: of the last page."""
+        """Ends a scan, and returns the marks that are gone. `complete_ms` is the time of the last page."""
         self._scanned_ms = self._scanned_ms or complete_ms
         if self._tried_ms <= self._scanned_ms:
             return set()

@@ -1,7 +1,7 @@
 """Keeps a job's statements from changing rows of any job through foreign keys and triggers.
 
-It predicts nothing: it counts what a statement has done, in its transaction. So no row can come between the
-check and the statement, and the worker needs no right on the other tables.
+It predicts nothing, but counts what a statement has done within its transaction. Therefore no row can come
+between the check and the statement, and the worker needs no privileges on the other tables.
 """
 
 from __future__ import annotations
@@ -20,23 +20,28 @@ from holdfast_worker.write_behind.position import POSITIONS, Position, positions
 from holdfast_worker.write_behind.values.cells import Column
 
 FEW_ROWS: Final = 8
-"""So many may take a transaction each, which gives them the database's own reasons."""
+"""Up to this many rows may take a transaction each, which gives them the database's own errors."""
 _UNCOUNTED: Final = (
     "PostgreSQL has track_counts = off, so the job cannot see changes to other rows: turn it on"
 )
 
 
 class Neighbours:
-    """Knows the tables that foreign keys link to a job's table. Methods run in the connection's transaction.
+    """Tracks the tables that foreign keys link to a job's table.
+
+    Methods run in the connection's transaction.
 
     Attributes:
-        ended: the terms of positions whose jobs no longer exist.
-        unclaimed: used as the positions of jobs that have never run.
-        linked: the tables that it may need or change by foreign keys.
-        dependants: the tables whose changes may have to wait for its own, also through a chain of cascades.
-        is_in_cycle: its removals may, by way of other tables or not, have to wait for its own.
-        escapes: the tables from whose cascades its writes may take rows, unless it accepts that.
-        doubts_parents: a transaction has failed, perhaps for the parents of many rows.
+        ended: The terms of the positions whose jobs no longer exist.
+        unclaimed: Placeholder positions for the jobs that have never run.
+        linked: The tables that this job may need or change through foreign keys.
+        dependants: The tables whose changes may have to wait for this job's, even through a chain of
+            cascades.
+        is_in_cycle: Whether this job's removals may have to wait for its own changes, directly or through
+            other tables.
+        escapes: The tables whose cascades a row may escape through this job's writes. Empty if the job
+            accepts that.
+        doubts_parents: Whether a transaction has failed, perhaps because of the parents of many rows.
     """
 
     def __init__(self, dialect: Dialect, mapping: Mapping) -> None:
@@ -44,13 +49,16 @@ class Neighbours:
         self.ended: set[str] = set()
         self.unclaimed: dict[Name, Position] = {}
         self.doubts_parents = False
-        self._claimed: dict[Name, Position | None] = {}  # when it last looked
+        self._claimed: dict[Name, Position | None] = {}  # as of the last call of `jobs`
 
     def read(
         self, connection: sql.Connection, statements: Statements, keys: Sequence[Column],
         others: Sequence[Column], traits: Traits,
     ) -> None:  # fmt: skip
-        """Reads the schema, also after a change. others: the columns that a write sets. Raises Unusable."""
+        """Reads the foreign keys, at the start and after each schema change, or raises Unusable.
+
+        `others` are the columns that a write sets.
+        """
         links = self._dialect.links(connection)
         self._statements, self._keys, self._traits = statements, keys, traits
         self.own = own = self._dialect.schema, self._dialect.table
@@ -71,7 +79,10 @@ class Neighbours:
             raise Unusable(_UNCOUNTED)
 
     def jobs(self, connection: sql.Connection) -> dict[Name, Position | None]:
-        """The tables that have a job. None: it may have one, but the worker may not read its position."""
+        """Returns the position of each table that has a job.
+
+        The position is None if the table may have a job whose position the worker may not read.
+        """
         found: dict[Name, Position | None] = {}
         for schema, is_readable in self._dialect.schemas_with(connection, POSITIONS):
             if is_readable:
@@ -90,16 +101,19 @@ class Neighbours:
         return {*tables} - claimed - {self.own}
 
     def reached(self, *, removes: bool) -> frozenset[Name]:
-        """The tables that may refer to what writes change, or also removals."""
+        """Returns the tables that may refer to what writes change and, with `removes`, to removed rows."""
         return self._of_write.tables.union(self._of_removal.tables if removes else ())
 
     def endangered(self, jobs: Iterable[Name]) -> list[str]:
-        """The tables of jobs that foreign keys may change."""
+        """Returns the tables of jobs that this job may change through foreign keys."""
         reached = {name for name, _ in self._of_removal.events | self._of_write.events}
         return sorted(table for _, table in reached & {self.own, *jobs})
 
     def escaping(self, others: abc.Mapping[Name, Position]) -> dict[Name, tuple[Name, Name]]:
-        """The jobs, also this one, with which it can miss a cascade: each with the parent and the child."""
+        """Returns the jobs, including this one, with which a cascade can be missed.
+
+        Each job's table maps to the parent and the child of that cascade.
+        """
         own, found = self.own, dict[Name, tuple[Name, Name]]()
         if own in self.escapes and not self.allows_escapes:
             found[own] = own, own
@@ -113,11 +127,14 @@ class Neighbours:
         return found
 
     def needs(self, verb: Verb) -> frozenset[Name]:
-        """The tables whose changes may let a row pass that has failed a foreign key."""
+        """Returns the tables whose changes may let a row succeed that has violated a foreign key."""
         return self._of_removal.tables if verb == "remove" else self._parents | self._of_write.tables
 
     def early(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
-        """The removals that must wait, because an earlier change of a job may refer to their rows."""
+        """Returns refusals for the removals that must wait for a job's earlier changes.
+
+        Those changes may refer to the removed rows.
+        """
         tables = self._of_removal.tables
         fresh = [row for row in rows if row.verb == "remove" and row.stage is Stage.FRESH] if tables else []
         found = self.jobs(connection) if fresh else {}
@@ -131,7 +148,7 @@ class Neighbours:
         return self._of_removal.tables & {*self._claimed, *self.unclaimed}
 
     def holding(self) -> Refusal | None:
-        """Returns why a removal is held after it has run. None: it cannot cascade into a job's table."""
+        """Returns why a removal is held after it has run, or None if it cannot cascade into a job's table."""
         tables = sorted({name[1] for name, _ in self._of_removal.events if name in self.referring_jobs()})
         if not tables or self._mapping.accepts is None:
             return None
@@ -139,7 +156,10 @@ class Neighbours:
         return Refusal(reason, True, self._of_removal.tables, is_held=True)
 
     def orphans(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
-        """The rows that wait for their parents, without a transaction for each. It refuses none for good."""
+        """Finds the rows that must wait for their parents, without a transaction for each.
+
+        None of these refusals is final.
+        """
         refusals: Refused = {}
         if not self.doubts_parents:
             return refusals
@@ -156,7 +176,7 @@ class Neighbours:
         return refusals
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
-        """As `Statements.apply`. Raises Rejected if it has changed a row that it was not given."""
+        """Runs `Statements.apply`, and raises Rejected if that has changed any other row of a job."""
         cascades, others = self._watched(connection, verb)
         # Rows that are written after a renewal refer to the new row, but may be stored before it.
         may_cascade = self._mapping.allows("cascades") and not any(row.renews for row in rows)
@@ -193,7 +213,7 @@ class Neighbours:
         raise Rejected(Refusal(f"it {reason}", True, needs, may_cascade))
 
     def _meant(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Counter[Event]:
-        """What the statement may do to its own rows."""
+        """Returns how many events of each kind the statement may cause on its own rows."""
         own, present = self.own, len(self._statements.present(connection, rows))
         if verb != "remove":
             return Counter({(own, "UPDATE"): present * (verb != "add"), (own, "INSERT"): len(rows) - present})
@@ -201,7 +221,7 @@ class Neighbours:
         return Counter({(own, "DELETE"): present, (own, "UPDATE"): present * is_soft})
 
     def _watched(self, connection: sql.Connection, verb: Verb) -> tuple[set[Event], set[Event]]:
-        """In the tables of jobs: what counts as a cascade, and what else triggers must not do."""
+        """Returns the events to count in jobs' tables: the cascades, and what else triggers must not do."""
         events = set(
             () if verb == "add" else (self._of_removal if verb == "remove" else self._of_write).events
         )

@@ -1,4 +1,4 @@
-"""Decides how long a row is put off, when it may only have come before another one. It does no I/O.
+"""Decides how long to put off a row that may have failed only because it came too early.
 
 Invariants:
 - A row is refused for its order only when no earlier change can be stored any more, in any job that it needs.
@@ -23,26 +23,27 @@ from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, S
 from holdfast_worker.write_behind.database.links import Name
 
 LOST_MS: Final = 60_000
-"""A row that no page has had for this long was taken out of the queue by somebody else."""
+"""The time after which a row that no page contains is assumed to have been taken out of the queue."""
 PASSES_MAX: Final = 4096
 """The age of the oldest pass that a job reports."""
 OUTLIVED: Final = "its parent may have been removed after this write, so write the key again: "
-"""Begins the reason of a row that not even an operator can have tried again."""
+"""The prefix of the reason for a refused row that not even an operator can retry."""
 RETRIED: Final = f"{NOT_YET}it is tried again on request"
-"""Replaces the reason of a refused row. Only this brings one back to the table."""
+"""The reason that `retry` gives to a refused row, which is the only way to have it tried again."""
 
 
 class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a job reports to the others after each pass through its put-off rows.
 
     Attributes:
-        tried_ms: each change before this time of the cluster has had a try.
-        passes: the start of a pass by the database's clock, and a time of the cluster. Since that start, no
-            change from before that time was stored, was locked, or waited for a first try of others.
-        needs: the tables that its put-off rows wait for.
-        cascading_ms: no change before this time waits for its turn to cascade. None: none at all.
-        writing_ms: the same, for writes that are put off.
-        held_ms: the removals that are held were made before this time. 0: there are none.
+        tried_ms: Every change before this cluster time has been tried.
+        passes: Pairs of the start of a pass, by the database's clock, and a cluster time. Since that start,
+            no change from before that time was stored, was locked, or waited for a first try of others.
+        needs: The tables that the job's put-off rows wait for.
+        cascading_ms: No change before this time is waiting for its turn to cascade. None if no change at all
+            is.
+        writing_ms: No write before this time is put off. None if no write at all is.
+        held_ms: All held removals were made before this time. 0 if there are none.
     """
 
     tried_ms: int = 0
@@ -55,7 +56,10 @@ class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(slots=True)
 class _Wait:
-    """A row that is put off. Its change was made between the two times. stage: that of its last try."""
+    """A row that is put off.
+
+    Its change was made between `after_ms` and `before_ms`, and `stage` is the stage of its last try.
+    """
 
     revision: int
     refusal: Refusal
@@ -69,7 +73,10 @@ class _Wait:
 
 
 class Order:
-    """Tracks the rows that one job has put off. The job sets `tried_ms`, which is as in `Tries`."""
+    """Tracks the rows that one job has put off, without doing any I/O.
+
+    The job sets `tried_ms`, which `Tries` describes.
+    """
 
     def __init__(self) -> None:
         self.tried_ms = 0
@@ -78,7 +85,7 @@ class Order:
         self._others: Mapping[Name, Tries] = {}
         self._passes: dict[int, tuple[int, int]] = {}
         self._quiet_ms, self._is_in_cycle = 0, False
-        self._jobs: Mapping[Name, Tries] = {}  # with this one
+        self._jobs: Mapping[Name, Tries] = {}  # all jobs, including this one
 
     @property
     def is_waiting(self) -> bool:
@@ -89,14 +96,20 @@ class Order:
         return _closure({name for wait in self._waits.values() for name in wait.needs}, others)
 
     def begin_pass(self, name: Name, others: Mapping[Name, Tries], *, is_in_cycle: bool = False) -> None:
-        """name: of this job's table. others: the other jobs of the database. See also `Neighbours`."""
+        """Begins a pass for the table `name`, given the reports of the database's other jobs.
+
+        `is_in_cycle` comes from `Neighbours`.
+        """
         self._others, self._is_in_cycle = others, is_in_cycle
         self._jobs = {**others, name: self._own}
         for wait in self._waits.values():
             wait.is_tried = False
 
     def end_pass(self, began_ms: int) -> Tries:
-        """Every row that is set aside as put off has had a try since `began_ms` of the database's clock."""
+        """Ends a pass, and returns this job's report.
+
+        Every row that is set aside as put off must have been tried since `began_ms`, by the database's clock.
+        """
         for key, wait in list(self._waits.items()):
             if not wait.is_tried:  # its confirmation is on the way
                 self._stir(wait)
@@ -104,7 +117,7 @@ class Order:
                     del self._waits[key]
         latest = max(self._passes, default=0) + 1
         self._passes[latest] = began_ms, self._quiet_ms
-        self._passes = {  # the older, the fewer: a slow job must still find one from before its own
+        self._passes = {  # thinned out with age: a slow job must still find one from before its own
             number: (at_ms, min(quiet_ms, self._quiet_ms))
             for number, (at_ms, quiet_ms) in self._passes.items()
             if latest - number < min(4 * (number & -number), PASSES_MAX)
@@ -127,7 +140,7 @@ class Order:
         return {key: Stage(sum(it.before_ms < ms for ms in times[it.needs])) for key, it in waits.items()}
 
     def is_clear(self, change: Change) -> bool:
-        """Whether the writes before its removal are stored or refused, in the jobs that it needs."""
+        """Returns whether the jobs that a removal needs have stored or refused all earlier writes."""
         if (wait := self._wait_of(change)) is None:
             # At its first try a removal passes only without a row. Then only a hidden write had children.
             return not (change.key in self._waits or change.refusal or change.hides_write)
@@ -144,7 +157,7 @@ class Order:
         return wait if wait and wait.revision == _revision(change) else None
 
     def _times_of(self, needs: frozenset[Name]) -> tuple[int, ...]:
-        """For each stage after the first: the changes before this time have reached it."""
+        """Returns, for each stage after the first, the time before which all changes have reached it."""
         others = self._others
         tried_ms = min([self.tried_ms, *(others[name].tried_ms for name in needs if name in others)])
         jobs = [self._own, *(others[name] for name in _closure(needs | self._own.needs, others))]
@@ -162,7 +175,7 @@ class Order:
         stages: Mapping[bytes, Stage],
         refusals: Mapping[bytes, Refusal],
     ) -> dict[bytes, str]:
-        """Notes the outcome of a try. Returns the reasons for the confirmation of the page."""
+        """Records the outcome of a try, and returns the reasons with which to confirm the page."""
         reasons = {}
         for change in tried if refusals or self._waits else ():
             key = change.key
@@ -192,7 +205,7 @@ class Order:
         return reasons
 
     def _is_outlived(self, change: Change, wait: _Wait, refusal: Refusal) -> bool:
-        """Whether a write lacks its parent while a removal is held that may have come after it."""
+        """Returns whether a write lacks its parent while a possibly later removal is being held."""
         is_orphan = change.value is not None and bool(refusal.needs) and OF_REMOVAL not in refusal.reason
         return is_orphan and any(job.held_ms > wait.after_ms for job in self._needed_by(wait))
 
@@ -201,7 +214,11 @@ class Order:
 
 
 def _revision(change: Change) -> int:
-    """A removal keeps its place when the key is written again. Or a busy key would wait for ever."""
+    """Returns the revision that identifies a waiting change.
+
+    A removal keeps its revision when the key is written again, because otherwise a busy key would wait
+    forever.
+    """
     return change.removed_at or change.revision
 
 

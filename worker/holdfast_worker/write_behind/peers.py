@@ -28,7 +28,10 @@ class Peers:
         self._idle: dict[Name, Order] = {}
 
     async def find_unclaimed(self, tables: Iterable[Name]) -> None:
-        """Such a job has a queue but no position. Read the positions afterwards: it may just be claiming."""
+        """Finds the jobs of linked tables that have a queue but no position row yet.
+
+        Read the positions afterwards, because such a job may be claiming its table right now.
+        """
         neighbours, found = self._neighbours, dict[Name, Position]()
         if not neighbours.without_position(tables):
             return
@@ -41,7 +44,10 @@ class Peers:
         neighbours.unclaimed = found
 
     async def ended(self, positions: Mapping[Name, Position], tables: Iterable[Name]) -> bool:
-        """Whether a job of these was deleted. One of 0.3.0 names no cluster, and is taken for ours."""
+        """Records which of these tables' jobs were deleted, and returns whether any was.
+
+        A position from 0.3.0 names no cluster, and is assumed to belong to ours.
+        """
         ended = False
         for name in positions.keys() & tables:
             lives = await (found := positions[name]).lives(self._client)
@@ -59,15 +65,16 @@ class Peers:
         return ended
 
     def is_foreign(self, position: Position) -> bool:
-        """Whether its job is one of another cluster, whose queue cannot be read."""
+        """Returns whether the position's job belongs to another cluster, whose queue cannot be read."""
         return position.notes.incarnation not in (0, cluster_of(self._client).incarnation)
 
     async def tries(
         self, positions: Mapping[Name, Position], tables: set[Name], now_ms: int
     ) -> dict[Name, Tries]:
-        """Returns the reports of all jobs. For an idle job of these tables, its empty queue speaks.
+        """Returns the reports of all jobs.
 
-        now_ms: the time of the database before this call.
+        For an idle job of one of these tables, the report is derived from its empty queue. `now_ms` is the
+        database's time before this call.
         """
         found = {name: each.notes.tries for name, each in positions.items()}
         for name in (name for name in tables if not self.is_foreign(positions[name])):
@@ -84,7 +91,10 @@ class Peers:
         return found
 
     async def _idle_ms(self, path: str) -> int:
-        """The job has stored or refused all changes before this time. 0: one is queued or put off."""
+        """Returns the time before which an idle job has stored or refused all changes.
+
+        Returns 0 if a change is queued or put off.
+        """
         namespace, _, name = path.partition("/")
         if (entry := await Jobs(self._client).get(namespace, name)) is None:
             return 0
@@ -113,7 +123,10 @@ class Peers:
             )
 
     def advised(self, refusal: Refusal) -> Refusal:
-        """Adds the way out if a needed job may never report. It comes first, because nodes cut reasons."""
+        """Adds advice to a refusal if a job that it needs may never report.
+
+        The advice comes first, because nodes truncate reasons.
+        """
         advice = [self._advice[name] for name in sorted(refusal.needs) if name in self._advice]
         return refusal._replace(reason=f"{advice[0]}; {refusal.reason}") if advice else refusal
 

@@ -1,4 +1,4 @@
-"""The row of `holdfast_positions` that records whose a table is and how far it has come.
+"""The row in `holdfast_positions` that records which job owns a table, and its progress.
 
 Invariants:
 - The row changes only by a claim, or from the writer and position that this object has last committed.
@@ -34,16 +34,16 @@ Marks = tuple[tuple[bytes, int], ...]
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a job records about its table. The defaults mean that it is not known.
+    """What a job records about its table. A default value means "unknown".
 
     Attributes:
-        cluster: the name of the job's cluster.
-        incarnation: of that cluster.
-        complete_ms: each change before this time of that cluster is stored, replaced or set aside.
-        job: see `identity`.
-        is_fenced: its namespace refuses writes, because a mirror may have taken over.
-        escapes: see `Neighbours`.
-        allows_escapes: it removes no rows, or accepts that children escape its cascades.
+        cluster: The name of the job's cluster.
+        incarnation: The incarnation of that cluster.
+        complete_ms: Every change before this cluster time is stored, replaced or set aside.
+        job: The job's `identity`.
+        is_fenced: Whether the job's namespace refuses writes, because a mirror may have taken over.
+        escapes: The tables whose cascades a row may escape through this job's writes.
+        allows_escapes: Whether the job removes no rows, or accepts that children escape its cascades.
     """
 
     cluster: str = ""
@@ -61,9 +61,9 @@ class Position(NamedTuple):
     """A row of POSITIONS, which has one for each table.
 
     Attributes:
-        job: the one that writes the table, as NAMESPACE/NAME.
-        term: see `Settings`.
-        position: counts the transactions that had rows.
+        job: The job that writes the table, as NAMESPACE/NAME.
+        term: That job's `Settings.term`.
+        position: The number of transactions that have had rows.
     """
 
     job: str
@@ -84,7 +84,7 @@ class Position(NamedTuple):
         )
 
     async def lives(self, client: Client) -> bool | None:
-        """Whether its job still exists. None: it is, or may be, a job of another cluster."""
+        """Returns whether the position's job still exists, or None if it may belong to another cluster."""
         namespace, _, name = self.job.partition("/")
         is_here = self.notes.incarnation == cluster_of(client).incarnation
         if self.notes.incarnation and not is_here:
@@ -98,23 +98,28 @@ class Position(NamedTuple):
 
 
 def identity(job: Job) -> str:
-    """Stays through a restore and a new term, but not if the job gets another table."""
+    """Returns an id for the job that survives a restore and a new term, but not a change of table."""
     mapping = job.settings.get("mapping", {})
     return f"{job.id} {job.destination} {mapping.get('schema')}.{mapping.get('table')}"
 
 
 def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]:
-    """The tables of a schema that have or had a job. The schema must have POSITIONS. It locks nothing."""
+    """Returns the positions of a schema's tables that have or had a job, without locking.
+
+    The schema must contain POSITIONS.
+    """
     return {row.table_name: _position_of(row) for row in connection.execute(sql.select(_table_in(schema)))}
 
 
 class PositionRow:
-    """The position row of one table. Methods with a connection run in its transaction, and raise Unusable.
+    """The position row of one table.
+
+    Methods with a connection run in its transaction, and raise Unusable.
 
     Attributes:
-        notes: what the next transaction writes. Any thread may replace them.
-        position: as last committed.
-        marks: as last committed.
+        notes: The notes that the next transaction writes. Any thread may replace them.
+        position: The position that was last committed.
+        marks: The marks that were last committed.
     """
 
     def __init__(self, schema: str, table: str) -> None:
@@ -127,13 +132,16 @@ class PositionRow:
         self.marks: Marks = ()
 
     def read(self, connection: sql.Connection) -> Position | None:
-        """Creates POSITIONS if it is missing."""
+        """Returns the table's position, or None if it has none. Creates POSITIONS if it is missing."""
         self._table.create(connection, checkfirst=True)
         found = connection.execute(sql.select(self._table).where(self._is_ours)).first()
         return None if found is None else _position_of(found)
 
     def claim(self, connection: sql.Connection, seen: Position | None, job: str, term: str) -> None:
-        """Becomes the only writer, with its `notes`. The reach stays. seen: from `read`."""
+        """Makes this object the table's only writer, and stores its `notes` but keeps the stored reach.
+
+        `seen` is the position that `read` returned.
+        """
         table, owner = self._table, {"job": job, "term": term}
         update = sql.update(table).where(self._is_ours)
         if seen is None:
@@ -151,7 +159,10 @@ class PositionRow:
         connection.execute(update, {"writer": self._text(self.marks)})
 
     def advance(self, connection: sql.Connection, *, has_rows: bool) -> None:
-        """The first statement of each transaction. Call `committed` after it."""
+        """Verifies that this is still the writer, and advances the position if there are rows.
+
+        It must be the first statement of each transaction. Call `committed` after the commit.
+        """
         self._write(connection, self.position, self.position + has_rows, self.marks)
 
     def set_marks(self, connection: sql.Connection, marks: Marks) -> None:

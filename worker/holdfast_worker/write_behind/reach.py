@@ -12,7 +12,7 @@ from holdfast.keys import KeyRange
 
 UNBOUNDED: Final = 2**63 - 1
 PARTS_MAX: Final = 256
-"""Beyond it neighbours are joined, which only widens their bounds."""
+"""The maximum number of parts. Beyond it, neighbours are merged, which only widens their bounds."""
 START: Final = itemgetter(0)
 
 
@@ -33,12 +33,16 @@ class Heir(NamedTuple):
 
 
 class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The first five fields show whose revisions these are.
+    """The revisions that a table has received in each range of keys.
+
+    The first five fields identify the job and the queue to which the revisions belong.
 
     Attributes:
-        whole: see `State`.
-        lacks: keys that are set aside, for which `low` does not hold. None: too many to name.
-        heir: its job has compared, and stores rows of which `parts` know nothing. They hold for no other.
+        whole: The job's `State.whole`.
+        lacks: The keys that are set aside, for which `low` does not hold, or None if there are too many to
+            list.
+        heir: The queue whose job has compared, and now stores rows that `parts` does not reflect. The parts
+            are then valid for no other queue.
     """
 
     term: str = ""
@@ -55,11 +59,11 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.parts[bisect_right(self.parts, place, key=START) - 1]
 
     def offered(self, span: KeyRange, revision: int, newest: int) -> Reach:
-        """Before a page is stored. newest: the highest revision of its changes."""
+        """Returns the reach to record before storing a page whose highest revision is `newest`."""
         return self._with(span, lambda low, high: (low, revision if high == UNBOUNDED else max(high, newest)))
 
     def stored(self, span: KeyRange, revision: int) -> Reach:
-        """After a page, also an empty one."""
+        """Returns the reach to record after storing a page, even an empty one."""
         return self._with(
             span, lambda low, high: (max(low, revision), revision if high == UNBOUNDED else high)
         )

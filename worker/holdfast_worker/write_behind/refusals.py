@@ -29,9 +29,10 @@ async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
 
 
 async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
-    """Returns how many, and takes them out of `keys`. None: all. Needs no worker.
+    """Discards the refused writes of `keys`, or all if that is None, and returns their number.
 
-    The job is paused first: a try that is under way could still store a write, or set it aside again.
+    The discarded keys are removed from `keys`. No worker is needed. The job is paused first, because a try
+    that is under way could still store a write, or set it aside again.
     """
     async with tracker.at_rest(job, max(RELEASE_S, tracker.client.timeout_s)) as before:
         if before.holder:
@@ -52,7 +53,7 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
         kept = {
             each.key: each.refusal
             for each in page.changes
-            # A caller that waits for a write that is only put off would take it for stored.
+            # A caller that waits for a write that is only put off would believe that it was stored.
             if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
         }
         if len(kept) < len(page.changes):
@@ -64,7 +65,7 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
 
 
 async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
-    """Turns the refused writes into ones that are put off. Returns how many are then stored and refused."""
+    """Has the job retry its refused writes, and returns how many are then stored and refused."""
     if job.paused:
         raise ProcedureError(f"job {job.path} is paused: run `holdfast job resume {job.path}` first")
     keys, retried = set[bytes](), set[bytes]()

@@ -17,7 +17,7 @@ FORMAT: Final = 2
 MARKS_LEVEL: Final = 5
 """The feature level from which changes have marks."""
 Revisions = tuple[tuple[bytes, int | None], ...]
-"""Where each range begins, and its revision. None: it is not known."""
+"""The start of each range, with its revision or None if that is unknown."""
 Winner = Literal["cache", "database"]
 
 
@@ -26,12 +26,15 @@ def new_term() -> str:
 
 
 def prefix_text(prefix: bytes) -> str:
-    """Any bytes as text for JSON, which people can read if they are ASCII."""
+    """Percent-encodes a prefix, so that any bytes fit into JSON and ASCII stays readable."""
     return quote_from_bytes(prefix, safe="/:")
 
 
 class Past(msgspec.Struct, frozen=True):
-    """The queue that the table has last followed, as in `Settings` and `State` then. 0: not known."""
+    """The queue that the table last followed, with the `Settings` and `State` values of that time.
+
+    A value of 0 means "unknown".
+    """
 
     incarnation: int = 0
     consumer_id: int = 0
@@ -40,23 +43,26 @@ class Past(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`Job.settings`.
+    """The settings of a write-behind job, as stored in `Job.settings`.
 
     Attributes:
-        prefix: see `prefix_text`.
-        consumer_id: with `incarnation`, names the queue that has every change since the term began.
-        copy: what happens to keys that are only copied. "careful": those with a time to live may be fills of
-            `Cached`, so they replace no row.
-        copy_number: to which a worker of 0.3.0 raises that of the consumer.
-        queue_bytes: for a new consumer after a restore.
-        term: new when the job is created, and whenever an operator has decided which side is right.
-        is_new: the term is the job's first.
-        begins_empty: the prefix had no key when the term began.
-        takes_over: the term may begin although the table belongs to a job of another cluster.
-        may_be_clone: the job comes from a backup, and its original may still exist.
-        past: the term begins with a comparison of keys and rows. A first term decides that by the position.
-        unclear: the side that wins where the comparison cannot decide. None: the job stops.
-        restored: the revisions of the images in the backup. `holdfast restore` adds it.
+        prefix: The key prefix, encoded by `prefix_text`.
+        consumer_id: Together with `incarnation`, identifies the queue that has every change since the term
+            began.
+        copy: What happens to keys that are only copied. With "careful", keys with a time to live replace no
+            row, because they may be fills of `Cached`.
+        copy_number: The value to which a 0.3.0 worker raises the consumer's copy number.
+        queue_bytes: The queue size for a new consumer after a restore.
+        term: A random id that is new when the job is created, and whenever an operator has decided which side
+            is right.
+        is_new: Whether this is the job's first term.
+        begins_empty: Whether the prefix had no keys when the term began.
+        takes_over: Whether the term may begin although the table belongs to a job of another cluster.
+        may_be_clone: Whether the job comes from a backup, so that its original may still exist.
+        past: If set, the term begins with a comparison of keys and rows. A first term decides that from the
+            position row.
+        unclear: The side that wins where the comparison cannot decide, or None to stop the job.
+        restored: The revisions of the images in the backup, which `holdfast restore` adds.
     """
 
     mapping: Mapping
@@ -78,7 +84,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def layout(self) -> int:
-        """Changes if the same keys would give other rows. Never 0."""
+        """A non-zero hash of the mapping, which changes if the same keys would give other rows."""
         mapping = self.mapping
         sources = sorted((each.column, each.path) for each in mapping.sources)
         return 1 + zlib.crc32(msgspec.json.encode((sources, mapping.keeps_prefix, mapping.devices)))
@@ -110,17 +116,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class State(msgspec.Struct, kw_only=True):
-    """`Run.state`, of one term.
+    """The state that the job saves in `Run.state` during one term.
 
     Attributes:
-        position: the database has reached it. Saved before its changes are confirmed.
-        copied: about how many keys the copy has passed.
-        whole: the `Settings.layout` in which the table has had all keys. 0: it may lack some.
-        compares: the comparison, or its copy, has not ended.
-        unclear: the keys for which it has stopped the job, as text, with the reasons.
-        is_clear: it has once found none, and has deleted the older keys.
-        newer: how many keys it has found to store.
-        older: how many it has deleted.
+        position: A position that the database has reached. It is saved before its changes are confirmed.
+        copied: Roughly how many keys the copy has passed.
+        whole: The `Settings.layout` in which the table has received all keys, or 0 if it may lack some.
+        compares: Whether the comparison, or its copy, is still unfinished.
+        unclear: The keys for which the comparison has stopped the job, as text, with the reasons.
+        is_clear: Whether a comparison has found no unclear key, and has deleted the older keys.
+        newer: The number of keys that the comparison has found to store.
+        older: The number of keys that the comparison has deleted.
     """
 
     term: str = ""

@@ -34,13 +34,13 @@ CONSUMER_NAME_MAX: Final = 64
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """What a job is to store.
+    """The options for creating or replacing a write-behind job.
 
     Attributes:
-        copy: also the keys that exist.
-        queue_bytes: None: as before, or the default.
-        waits: until a worker has tried the job.
-        takes_over: see `Settings`.
+        copy: Whether to store the existing keys too.
+        queue_bytes: The queue's size, or None for the previous or default size.
+        waits: Whether to wait until a worker has tried the job.
+        takes_over: Whether to take the table from a job of another cluster.
     """
 
     mapping: Mapping
@@ -53,11 +53,14 @@ class Request:
 
 
 async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
-    """Creates the job's consumer, then the job. One that fails before it has written is deleted again."""
+    """Creates the job's consumer, and then the job.
+
+    A job that fails before it has written anything is deleted again.
+    """
     client, jobs = tracker.client_for(job), tracker.jobs
     await _check(tracker, job, request)
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
-    old = await _consumer(client, name)  # of a job that was lost: it may have writes
+    old = await _consumer(client, name)  # left by a lost job; it may still hold writes
     copies = request.copy or bool(old and old.copies)
     consumer = await client.changes.create(
         name, prefix=request.prefix, stores=True, copies=copies, bytes_max=request.queue_bytes
@@ -97,7 +100,10 @@ async def _check(tracker: Tracker, job: Job, request: Request) -> None:
 
 
 async def replace(tracker: Tracker, job: Job, destination: str, request: Request) -> Entry:
-    """The term stays, so the job stops if the table or the database is not the one that it has written."""
+    """Changes the mapping and the destination of a job.
+
+    The term stays, so the job stops if the table or the database is not the one that it has written.
+    """
     client, settings = tracker.client_for(job), settings_of(job)
     if request.prefix != (prefix := settings.prefix_bytes):
         raise RequestError(f"job {job.path} has the prefix {bytes_text(prefix)!r}, which cannot change")
@@ -122,9 +128,10 @@ async def resolve(
     tracker: Tracker, job: Job, trust: str, confirm: Callable[[str], None], *, unclear: Winner | None = None,
     takes_over: bool = False,
 ) -> Entry:  # fmt: skip
-    """Begins a new term. trust: the side that is right: cache, database, both, or for each key the newer.
+    """Begins a new term, after an operator has decided which side is right.
 
-    confirm: receives what will be deleted, and raises an exception unless that is wanted.
+    `trust` is "cache", "database", "both", or "newer" to decide for each key. `confirm` receives a
+    description of what will be deleted, and raises an exception to cancel.
     """
     client, settings = tracker.client_for(job), settings_of(job)
     prefix, old = settings.prefix_bytes, await _consumer(client, job.consumer)
@@ -166,9 +173,10 @@ async def resolve(
 
 
 async def _forget_images(tracker: Tracker, job: Job, settings: Settings) -> None:
-    """Only the queue that the restore has made tells later writes from the keys of the backup.
+    """Marks the backup's revisions as unknown, before the restored queue is replaced.
 
-    So this comes before another is made, which a repeated `resolve` could not tell from that one.
+    Only the queue that the restore created can tell later writes from the backup's keys, and a repeated
+    `resolve` could not tell a new queue from that one.
     """
     await tracker.jobs.change(
         job, settings=_plain(msgspec.structs.replace(settings, restored=((b"", None),)))
@@ -176,7 +184,11 @@ async def _forget_images(tracker: Tracker, job: Job, settings: Settings) -> None
 
 
 def _may_be_clone(settings: Settings, state: State, old: Consumer | None, new: Consumer) -> bool:
-    """A recovery keeps the queue, and its operator has confirmed that the other nodes are off."""
+    """Returns whether the job was restored from a backup, so that its original may still run.
+
+    A recovery does not count: it keeps the queue, and its operator has confirmed that the other nodes are
+    off.
+    """
     is_restored = new.incarnation != settings.incarnation and not _is_recovered(settings, old)
     return is_restored or (settings.may_be_clone and state.term != settings.term)
 
@@ -189,7 +201,7 @@ def _is_recovered(settings: Settings, queue: Consumer | None) -> bool:
 
 def _past(settings: Settings, state: State, queue: Consumer | None) -> Past:
     if queue is None or (queue.id != settings.consumer_id and not settings.restored):
-        return Past()  # its own is gone, so later writes cannot be separated from the others
+        return Past()  # the job's queue is gone, so later writes cannot be told from the others
     if _is_recovered(settings, queue) and (state.compares or state.term != settings.term):
         return Past(consumer_id=settings.consumer_id)
     if state.compares or (state.term != settings.term and (settings.past or settings.is_new)):
@@ -200,7 +212,7 @@ def _past(settings: Settings, state: State, queue: Consumer | None) -> Past:
 
 
 def settings_of(job: Job) -> Settings:
-    """Raises ProcedureError if they cannot be read."""
+    """Decodes the job's settings, or raises ProcedureError if they are invalid."""
     try:
         return msgspec.convert(job.settings, Settings)
     except msgspec.ValidationError as flaw:
@@ -208,7 +220,7 @@ def settings_of(job: Job) -> Settings:
 
 
 async def state_of(tracker: Tracker, job: Job) -> State:
-    """The saved state of the job's present term."""
+    """Returns the saved state of the job's current term."""
     state = msgspec.convert(await tracker.jobs.state(job), State)
     return state if state.term == settings_of(job).term else State()
 

@@ -24,24 +24,27 @@ T = TypeVar("T")
 IsClear = Callable[[Change], bool]
 
 SILENCE_S: Final = 30.0
-"""For one transaction. The database's own limits are shorter, so this ends only calls that get no answer."""
+"""The timeout of one transaction.
+
+The database's own limits are shorter, so this ends only calls that get no response.
+"""
 ENDING_S: Final = 6.0
 """How long a call that was interrupted is waited for."""
 PARTS: Final = 8
-"""A transaction that fails because of a row is repeated in so many parts."""
+"""The number of parts into which a transaction is split after it fails because of a row."""
 ROWS_MAX: Final = 10_000
-"""In a transaction. Fewer for a while after one has taken too long."""
+"""The maximum number of rows in a transaction. The limit drops for a while after a timeout."""
 _ONLY_UPDATES: Final = Refusal("the job only updates rows, and deletes none")
 _WAS_REFUSED: Final = Refusal("it was refused: see `holdfast write-behind retry` and `discard`")
-_TAGS: Final = b"holdfast/tag/"  # of `Cached`
+_TAGS: Final = b"holdfast/tag/"  # the prefix of the tag keys of `Cached`
 
 
 class Storing:
     """Turns changes into transactions, for one caller at a time. Methods raise Unusable.
 
     Attributes:
-        copy: see `Settings`.
-        is_clear: whether no write from before the change's removal can still refer to its row.
+        copy: The treatment of copied keys, with the values of `Settings.copy`.
+        is_clear: Returns whether no write from before a change's removal can still refer to its row.
     """
 
     def __init__(self, table: Table, copy: str) -> None:
@@ -54,10 +57,13 @@ class Storing:
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage] | None = None,
         due: Sequence[Change] = (),
     ) -> dict[bytes, Refusal]:  # fmt: skip
-        """Returns the changes that are refused. All others are in the database. No key may come twice.
+        """Stores the changes, and returns the refusals by key. All other changes are in the database.
 
-        stages: of the keys that are not FRESH. None: no earlier change waits anywhere.
-        due: removals among the changes, oldest first, for which only the writes up to their revisions matter.
+        Args:
+            changes: The changes, in which no key may occur twice.
+            stages: The stage of each key that is not FRESH, or None if no earlier change is waiting anywhere.
+            due: The removals among the changes, oldest first, for which only the writes up to their revisions
+                matter.
         """
         if stages is None:
             stages = {each.key: Stage.FINAL for each in changes}
@@ -101,8 +107,8 @@ class Storing:
     ) -> dict[bytes, Refusal]:
         """Runs the removals that writes have replaced, in transactions of their own.
 
-        So one holds also if its write is refused, and a deferred foreign key cannot hand the children of the
-        old row to the new one.
+        That way a removal holds even if its write is refused, and a deferred foreign key cannot hand the
+        children of the old row to the new one.
         """
         table, rows = self.table, []
         refusals: dict[bytes, Refusal] = {}
@@ -130,7 +136,7 @@ class Storing:
 
     async def _in_any_order(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
         await self._isolate(rows, refusals)
-        if refusals and any(row.key not in refusals for row in rows):  # it may be what another row needs
+        if refusals and any(row.key not in refusals for row in rows):  # a stored row may unblock others
             rows = [row for row in reversed(rows) if row.key in refusals and refusals[row.key].may_be_order]
             for row in rows:
                 del refusals[row.key]
@@ -150,7 +156,10 @@ class Storing:
         return [row.key for row in rows if row.key not in missing]
 
     async def _isolate(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
-        """Parts are transactions, not savepoints: so deferred constraints need no other way."""
+        """Stores the rows, splitting a failed batch until the rows to blame are isolated.
+
+        The parts are transactions rather than savepoints, so deferred constraints need no special handling.
+        """
         size = self._rows_max
         if len(rows) <= size:
             try:

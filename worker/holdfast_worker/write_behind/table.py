@@ -35,20 +35,22 @@ from holdfast_worker.write_behind.values.rows import Rows
 ROW_LOCK_MS: Final = 200
 """How long a row waits for another transaction, before it is put off."""
 SUSPECT_LOCK_MS: Final = 2
-"""The same, for the rows of a transaction that has met a lock."""
+"""The shorter lock timeout for the rows of a transaction that has already run into a lock."""
 _WRITES: Final = ("write", "update", "add")
 _LOCKED: Final = Refusal("another transaction keeps the row locked, or one that it needs", is_lock=True)
 
 
 class Table:
-    """See the module docstring. The constructor does not connect. All methods raise Unusable.
+    """Writes a job's table and its position row over one blocking connection.
 
-    is_new: the job has never run, so it is refused for what a running one only reports.
+    The constructor does not connect, and all methods raise Unusable. `is_new` means that the job has never
+    run, so it is refused for what a running job only reports.
 
     Attributes:
-        differences: the keys whose stored rows differ from their values, each with a column. Take them out.
-        marks: the queue marks that are applied. Take out the ones that no page will have again.
-        unsafe: the risks of a job that is older than their refusal.
+        differences: The keys whose stored rows differ from their values, each with a column. The caller
+            removes the entries.
+        marks: The queue marks that are applied. The caller removes the marks that no page will have again.
+        unsafe: Warnings about the risks for which a newer job would be refused.
     """
 
     def __init__(
@@ -122,7 +124,10 @@ class Table:
         )
 
     def claim(self, seen: Position | None, job: str, term: str) -> None:
-        """Becomes the only writer. Take changes only after it. seen: what `open` has returned."""
+        """Makes this the table's only writer, given the position that `open` returned.
+
+        Changes may be taken from the queue only after the claim.
+        """
         with self._naming_the_cause(), self._transaction() as connection:
             self._dialect.displace_others(connection)
             self.position_row.claim(connection, seen, job, term)
@@ -133,11 +138,11 @@ class Table:
         return self.position_row.position
 
     def holds_whole(self, value: bytes) -> bool:
-        """Whether each field of the value has a column, from which a reader can load it."""
+        """Returns whether each field of the value has a column, from which a reader can load it."""
         return not self.mapping.devices and has_columns(decoded(value, Any), self._paths)
 
     def look_around(self) -> tuple[int, dict[Name, Position]]:
-        """The time of the database in ms, and the positions of the other jobs. It locks no row."""
+        """Returns the database's time in ms and the other jobs' positions, without locking any row."""
         with self._naming_the_cause(), self._transaction(writes=False) as connection:
             self._check_version(connection)
             now_ms = int(connection.exec_driver_sql(self._dialect.NOW_MS).scalar_one())
@@ -147,7 +152,7 @@ class Table:
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[sql.Connection]:
-        """A transaction for queries. Raises Rejected if the database cannot read a cell that it was given."""
+        """Opens a transaction for queries. Raises Rejected if the database cannot read a given cell."""
         what = f"cannot read table {self.mapping.label}"
         with self._naming_the_cause(what), self._transaction(writes=False) as connection:
             try:
@@ -158,9 +163,10 @@ class Table:
                 raise
 
     def store(self, rows: Sequence[Row]) -> Refused:
-        """One transaction. Returns the rows that it has left out. Raises Rejected.
+        """Stores the rows in one transaction, and returns refusals for the rows that it left out.
 
-        Without rows it proves that this is still the writer, and that the table is as it was.
+        Raises Rejected if the transaction was rolled back. Without rows, it proves that this is still the
+        writer and that the table is unchanged.
         """
         with self._naming_the_cause(), contextlib.ExitStack() as blame, self._transaction() as connection:
             self.position_row.marks = tuple(self.marks)
@@ -205,7 +211,7 @@ class Table:
         return rows, refusals | unfit
 
     def _apply(self, connection: sql.Connection, rows: Sequence[Row], refusals: Refused) -> Refused:
-        """Removals come first: they may free a unique value."""
+        """Runs the statements for the rows, removals first because they may free a unique value."""
         refusals |= self.neighbours.orphans(connection, rows)
         verbs = {row.verb for row in rows}
         for verb in (each for each in get_args(Verb) if each in verbs):

@@ -1,6 +1,6 @@
-"""The value in a cell of a table, as spreadsheets of any country write it, and the cell for a value.
+"""Converts between values and table cells, as spreadsheets write them in any locale.
 
-Invariant: a cell that has two readings is refused, and the message names what decides.
+Invariant: an ambiguous cell is refused, and the error says how to resolve the ambiguity.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _FALSE: Final = (
 WORDS: Final = {"null": None} | dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
 _SIGNS: Final = str.maketrans({"\u2212": "-", "\xa0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'"}) | {
     ord(sign) + 0xFEE0: sign
-    for sign in "0123456789.,+-"  # in full width
+    for sign in "0123456789.,+-"  # full-width forms
 }
 _SCIENTIFIC: Final = re.compile(
     r"""-?(
@@ -45,12 +45,12 @@ _NUMBERS: Final = {
     for decimal, group in (".,", ",.")
 }
 _CODE: Final = re.compile(r"\+.*|-?0[0-9].*|[0-9]{1,3}(\.[0-9]{3}){2,}|[0-9]{1,3}( [0-9]{3}){2,}")
-"""Telephone numbers, serial numbers and addresses are text."""
+"""Matches telephone numbers, serial numbers and addresses, which are read as text."""
 _ACCOUNTING: Final = re.compile(r"\((?!0[0-9])[0-9][0-9.,]*\)|(?!0[0-9])[0-9][0-9.,]*-")
 """Negative numbers, as some formats of a spreadsheet show them."""
-_DIGITS_MAX: Final = 309  # of the greatest double
+_DIGITS_MAX: Final = 309  # digits in the largest double
 _ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д|###+)")  # noqa: RUF001 - Russian
-"""Spreadsheets translate their errors: #VALUE! is #WERT! or #¡VALOR!. Hashes fill a narrow column."""
+"""Matches spreadsheet errors in any language (#VALUE!, #WERT!), and a narrow column's hashes."""
 _FORMULA: Final = re.compile(r"=[-+($]*[\w']")
 
 
@@ -67,7 +67,10 @@ class DecimalSignError(RowError):
 
 
 def text_of(cell: str) -> str:
-    """The text in a cell. Raises RowError for what a spreadsheet has put in its place."""
+    """Returns the text in a cell.
+
+    Raises RowError if the cell holds a spreadsheet error, a rounded number or a formula.
+    """
     cell = cell.strip(BLANKS)
     if _ERROR.fullmatch(cell):
         raise RowError(f"{cell} is a spreadsheet error")
@@ -81,13 +84,13 @@ def text_of(cell: str) -> str:
 
 
 def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
-    """JSON, or else text. Raises RowError.
+    """Parses a cell as a JSON value, or else as text. Raises RowError if it is invalid or ambiguous.
 
     Args:
-        cell: not empty, and without blanks around it.
-        kind: text, number or auto, from the column's name.
-        decimal: the decimal sign, if the user has named one.
-        has_commas: commas separate the cells, as in countries that have a decimal point.
+        cell: The cell, which must be stripped and not empty.
+        kind: "text", "number" or "auto", according to the column's name.
+        decimal: The decimal separator, if the user has given one.
+        has_commas: Whether commas separate the cells, as in locales that use a decimal point.
     """
     if kind == "text":
         return text_of(cell)
@@ -143,7 +146,10 @@ def _json(cell: str) -> Any:
 
 
 def cell_of(value: Any) -> str:
-    """What `value_of` and `text_of` read as this value. A spreadsheet never takes it for a formula."""
+    """Returns a cell that `value_of` and `text_of` read back as `value`.
+
+    A spreadsheet never mistakes the cell for a formula.
+    """
     is_word = type(value) is str and value[:1].isalpha() and value.isprintable() and value not in WORDS
     is_plain = is_word and value == value.strip(BLANKS) and not TOTAL.match(value)
     return value if is_plain else patches.dumps(value)

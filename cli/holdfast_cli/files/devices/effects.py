@@ -1,4 +1,4 @@
-"""What `--merge` and `--overwrite` do to the sections of a stored document."""
+"""Computes what `--merge` and `--overwrite` do to the sections of a stored document."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ _PATHS_MAX: Final = 10_000
 
 
 class Deletions:
-    """The fields that an import deletes, and the texts that it replaces by something else.
+    """Counts the fields that an import deletes, and the text fields whose type it changes.
 
     Attributes:
-        paths: the devices that lose each field. Paths beyond the first 10,000 count only in `fields`.
-        texts: the same for those whose text becomes a number or a truth value.
+        paths: The number of devices that lose each field. Paths beyond the first 10,000 count only in
+            `fields`.
+        texts: For each field, the number of devices in which text becomes a number or a boolean.
     """
 
     def __init__(self) -> None:
@@ -42,12 +43,12 @@ class Deletions:
 
 
 def sections_of(document: pb.DeviceDocument) -> Sections:
-    """Those that it has."""
+    """Returns the parsed sections that are present in the document."""
     return {name: patches.loads(text) for name in SECTIONS if (text := getattr(document, name).json)}
 
 
 def merged(before: Sections, given: Sections) -> Sections:
-    """The given sections after a merge."""
+    """Returns the result of merging each given section into the stored one."""
     return {
         name: patches.merged(before.get(name), _without_idle_nulls(before.get(name), patch))
         for name, patch in given.items()
@@ -55,7 +56,10 @@ def merged(before: Sections, given: Sections) -> Sections:
 
 
 def changes(before: Sections, after: Sections) -> dict[str, str]:
-    """The patch of each section that changes. It has no other field, so rollouts keep theirs."""
+    """Returns a patch for each section that changes.
+
+    A patch contains only the changed fields, so rollouts keep the fields that they own.
+    """
     found = {name: patches.difference(before.get(name, {}), values) for name, values in after.items()}
     return {name: patches.dumps(patch) for name, patch in found.items() if patch}
 
@@ -69,7 +73,7 @@ def check(before: Sections, after: Sections, rules: str) -> None:
 
 
 def _without_idle_nulls(before: object, patch: Json) -> Json:
-    """A null for a field that is missing would put empty objects above it."""
+    """Removes nulls for missing fields from a patch, because they would create empty parents."""
     stored, kept = before if type(before) is dict else {}, {}
     for name, value in patch.items():
         if type(value) is dict and value:

@@ -1,4 +1,4 @@
-"""One device as a file gives it, in any format."""
+"""The format-independent representation of a device in an import file."""
 
 from __future__ import annotations
 
@@ -12,16 +12,22 @@ from holdfast._shared.documents.patches import Json
 from holdfast_cli.files.problems import RowError
 
 MORE: Final = "more"
-"""In the JSON Lines and tables that we export, true for all devices but the last. So any cut is noticed."""
+"""The field in our exports that is true for all devices but the last, which reveals truncation."""
 PART_OF_EXPORT: Final = f"this is only a part of an export: the device whose {MORE!r} is false is missing"
-"""Only a warning in a list, which may be a selection from an export."""
+"""The warning for a truncated list. It is not an error, because a list may be a selection from an export."""
 OWN_FEATURE: Final = "holdfast"
-"""Ditto has properties only in features. This one holds our top-level fields that are no objects."""
+"""The Ditto feature that holds our top-level fields that are not objects.
+
+Ditto allows properties only inside features.
+"""
 AZURE_NAMES: Final = frozenset(("$metadata", "$version", "$etag"))
-"""What Azure itself adds to the sections of a twin."""
+"""The fields that Azure itself adds to the sections of a twin."""
 
 Remark = Callable[[str], None]
-"""Reports what does not prevent the import. Equal texts are counted, so they name no device and no value."""
+"""A callback that reports a warning.
+
+Identical messages are counted together, so they must not name a device or a value.
+"""
 
 
 @dataclass(slots=True)
@@ -29,12 +35,13 @@ class Entry:
     """A document that has not been checked yet.
 
     Attributes:
-        form: the name of its format, for people.
-        desired: None if the file does not have this section, which an overwrite then leaves alone.
-            So are `reported` and `labels`.
-        version, row_version: None: the file has none.
-        times: by section, ms since 1970 by JSON Pointer. One holds for all fields at or below its path.
-        is_message: it is one of a series of changes, of which the highest version counts.
+        form: The human-readable name of its format.
+        desired: The section, or None if the file lacks it, in which case an overwrite leaves it alone. The
+            same holds for `reported` and `labels`.
+        version: The version, or None if the file has none. The same holds for `row_version`.
+        times: For each section, a map from JSON Pointers to milliseconds since 1970. A time applies to all
+            fields at or below its path.
+        is_message: Whether it is one of a series of changes, of which the highest version wins.
     """
 
     form: str
@@ -49,13 +56,13 @@ class Entry:
 
 
 def shown(value: object) -> str:
-    """A value of a file, for a message."""
+    """Formats a value for a message, truncated to 80 characters."""
     text = patches.printable(patches.dumps(value))
     return text[:80] + "..." * (len(text) > 80)
 
 
 def object_at(parent: Json, name: str) -> Json:
-    """An inner object, which may be null or missing. Raises RowError."""
+    """Returns a nested object, or {} if it is null or missing. Raises RowError for other types."""
     found = parent.get(name)
     if found is None:
         return {}
@@ -65,7 +72,7 @@ def object_at(parent: Json, name: str) -> Json:
 
 
 def labels_of(tags: Json) -> Json:
-    """Tags or attributes as labels: paths become names with slashes, and values become text."""
+    """Converts tags or attributes to labels, joining paths with slashes and turning values into text."""
     labels: Json = {}
     for path, value in patches.fields(tags).items():
         if (name := "/".join(path)) in labels:

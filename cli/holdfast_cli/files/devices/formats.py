@@ -1,7 +1,7 @@
-"""Recognises the JSON of AWS IoT, Azure IoT Hub, Eclipse Ditto and Holdfast, and takes the devices from it.
+"""Recognises the JSON of AWS IoT, Azure IoT Hub, Eclipse Ditto and Holdfast, and extracts devices.
 
-Invariant: only the parts that are named here are taken, so keys and certificates never are. Every other part
-that holds something is reported by its name.
+Invariant: only the parts that are named here are imported, so keys and certificates never are. Every other
+non-empty part is reported by name.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _NAMES: Final = ("thingName", "thing_name", "thing", "device", "deviceId", "name
 _TOPIC: Final = re.compile(r"\$aws/things/([^/]+)/shadow(?:/name/([^/]+))?/(get/accepted|update/documents)")
 _DOUBLE_DIGITS: Final = 15
 
-# What is taken, and what only describes the answer, the connection or the copy that was read.
+# These fields are imported, or only describe the response, the connection or the copy that was read.
 _OF_SHADOWS: Final = frozenset(
     ("state", "metadata", "version", "timestamp", "clientToken", "hasDelta", "delta", "previous", "current")
 ).union(_NAMES, _SECTIONS, ("shadow", "payload", "shadowName", "topic", "attributes", "thingId", "thingArn"))
@@ -72,8 +72,8 @@ class Formats:
     """Reads the JSON values of all files of an import.
 
     Attributes:
-        decoder: refuses a name that is given twice, and reports numbers that lose digits.
-        is_more_announced: the last device was not the last of our export.
+        decoder: A JSON decoder that refuses duplicate names and notices numbers that lose digits.
+        is_more_announced: Whether the last device read says that more of our export follows.
     """
 
     def __init__(self, remark: Remark) -> None:
@@ -84,13 +84,13 @@ class Formats:
 
     @property
     def lacks_last_page(self) -> bool:
-        """Whether each page of a search has named a further one."""
+        """Whether every page of search results points to a next page."""
         return self._pages_go_on == {True}
 
     def entries(self, value: Any, name_of_file: Callable[[], str]) -> Iterator[Entry]:
-        """The devices in one value. Raises RowError.
+        """Yields the devices in one JSON value, or raises RowError.
 
-        name_of_file: names a shadow that has no name of its own, or raises RowError.
+        `name_of_file` supplies the name for a shadow that has none, and may also raise RowError.
         """
         if type(value) is not dict:
             raise RowError("a device must be a JSON object", f"not {shown(value)}")
@@ -101,7 +101,7 @@ class Formats:
             self._remark("rounded: numbers with more digits than a double has")
 
     def names(self, value: Any) -> Iterator[str]:
-        """As `entries` for a list, where a device needs nothing but its name. Raises RowError."""
+        """Yields the device names in one JSON value of a list, or raises RowError."""
         is_page = type(value) is dict and any(
             isinstance(value[at], list | None) for at in value.keys() & _ROWS
         )
@@ -159,7 +159,7 @@ class Formats:
     # ---- AWS ----
 
     def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
-        """Of get-thing-shadow, a message of update/documents, or a thing in the fleet index."""
+        """Yields the entries in a get-thing-shadow response, update/documents message or indexed thing."""
         self._leave_out(value, _OF_SHADOWS)
         name, labels = _name_of_shadow(value), _labels(value, "attributes")
         if name is None:
@@ -188,7 +188,7 @@ class Formats:
     # ---- Azure ----
 
     def _hub(self, hub: Json) -> Iterator[Entry]:
-        """Of `az iot hub state export`: devices by name, each with its twin and its modules."""
+        """Yields the device twins and module twins in the output of `az iot hub state export`."""
         self._leave_out(hub, ("devices",))
         for name in (devices := hub["devices"]):
             device = object_at(devices, name)
@@ -201,7 +201,7 @@ class Formats:
                 yield self._twin({**twin, "deviceId": name, "moduleId": module})
 
     def _twin(self, twin: Json) -> Entry:
-        """Of a twin, a query that selects parts of one, or a line of the export job."""
+        """Converts a twin, a query result with parts of one, or a line from Azure's export job."""
         name = twin.get("deviceId", twin.get("id"))
         if str(twin.get("importMode")).lower().startswith("delete"):
             raise RowError(f"{shown(name)} has the importMode delete, but an import deletes nothing")
@@ -226,7 +226,8 @@ class Formats:
             setattr(entry, section, values)
             entry.times[section] = times.of_fields(values, given.get("$metadata"), times.of_azure)
             versions.append(given.get("$version"))
-        # Firmware may compare any of the three, so the highest is kept. One that is no number gets refused.
+        # Firmware may compare any of the three versions, so the highest is kept. A version that is not a
+        # number sorts highest, so that it is refused later.
         known = [each for each in versions if each is not None]
         entry.version = max(known, key=lambda each: each if type(each) is int else 2**64, default=None)
         return entry
@@ -252,7 +253,7 @@ class Formats:
     # ---- Holdfast ----
 
     def _ours(self, value: Json) -> Entry:
-        """Of `device export`, or `device list` or `show` with -o json."""
+        """Converts a device from `device export`, or from `device list` or `show` with -o json."""
         self._leave_out(value, _OF_OURS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version = value.get("row_version")
@@ -265,7 +266,7 @@ class Formats:
 
 
 def no_name() -> NoReturn:
-    """For a shadow that its file cannot name."""
+    """Raises the RowError for an unnamed shadow that cannot be named after its file."""
     raise RowError(
         "the shadow does not name its thing", "add thingName, or save each alone in a file called THING.json"
     )
@@ -308,7 +309,7 @@ def _unknown(value: Json) -> RowError:
 
 
 def _name_of_shadow(value: Json) -> Any:
-    """THING, or THING/SHADOW for a named shadow. None: the value does not show it."""
+    """Returns THING, THING/SHADOW for a named shadow, or None if the value has no name."""
     name, shadow = next((value[key] for key in _NAMES if key in value), None), value.get("shadowName")
     if str(value.get("topic")).startswith("$aws/things/"):
         if not (topic := _TOPIC.fullmatch(value["topic"])):

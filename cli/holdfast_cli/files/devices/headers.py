@@ -1,7 +1,6 @@
 """Decides what each column of a table of devices holds, by its name and the user's options.
 
-Invariant: a column that is left out, or whose name has another reading, is reported with the option that
-decides.
+Invariant: a column that is skipped or ambiguous is reported, along with the option that overrides the choice.
 """
 
 from __future__ import annotations
@@ -27,25 +26,30 @@ _FIELD: Final = re.compile(
 )
 _KIND: Final = re.compile(r"(.*):(text|number)", re.IGNORECASE | re.DOTALL)
 TARGET: Final = re.compile(r"skip|version|(desired|reported|labels)(/.+)?", re.DOTALL)
-"""The second word of --column."""
+"""Matches the second argument of --column."""
 _SECRET: Final = re.compile(
     "authentication|(primary|secondary|symmetric|private|sharedaccess)key|connectionstring"
     "|(passw(or)?d|passwort|passphrase|passcode|secret|token|credential|psk|pwd|(auth|claim|pin)code"
     "|(app|application|nwk|network|api|access|auth|session|root|master|device|wifi)s?(enc|int)?key)"
     r"s?\d*(hex|b64|base64|pem|hash|value)?$"
 )
-"""In a name without case and punctuation. The end counts: token_ttl is no token."""
+"""Matches a normalized name that suggests a secret.
+
+Most words count only at the end: token_ttl is not a token.
+"""
 _SECRET_WORD: Final = re.compile(
     r"(?i:(?<![a-z])(keys?|pass|pin|puk))[\W\d_]*(?i:hex|b64|base64|pem)?\W*$|[a-z](Keys?|Pass|PIN)\d*$"
 )
-"""Too short to count inside a word, as in turkey and bypass."""
+"""Matches words for secrets that are too short to count inside others, such as turkey or bypass."""
 
 
 class TableOptions(NamedTuple):
-    """The user's options.
+    """The user's options for reading a table of devices.
 
-    others: the section of columns that name none, or skip. columns: pairs of a column and what it holds.
-    is_list: only the names are wanted, by a command that has none of these options.
+    Attributes:
+        others: The section for columns that name none, or "skip".
+        columns: Pairs of a column name and what the column holds.
+        is_list: Whether only the device names are wanted, by a command that has none of these options.
     """
 
     separator: str | None = None
@@ -57,7 +61,10 @@ class TableOptions(NamedTuple):
 
 
 class Column(NamedTuple):
-    """role: a section, device, version, more, or skip. path: within the section."""
+    """The meaning of one column.
+
+    `role` is a section name, "device", "version", "more" or "skip". `path` locates the field in the section.
+    """
 
     title: str
     role: str
@@ -65,12 +72,12 @@ class Column(NamedTuple):
     kind: str = "auto"
 
     def as_kind(self, kind: str) -> str:
-        """The option that keeps its field, and makes its cells text or numbers."""
+        """Returns the --column option that reads this column into the same field as text or numbers."""
         return option(self.title, f"{self.role}{patches.pointer(self.path)}:{kind}")
 
 
 def option(title: str, target: str = "") -> str:
-    """A --column that can be pasted into a shell. The default target is a label of the column's name.
+    """Returns a shell-quoted --column option, whose default target is a label named `title`.
 
     It has no equals sign, because messages mask what follows password=.
     """
@@ -79,14 +86,14 @@ def option(title: str, target: str = "") -> str:
 
 
 def is_header(row: Sequence[str], options: TableOptions) -> bool:
-    """Whether the row has the name of the device's column."""
+    """Returns whether the row contains the title of the device column."""
     if options.device_column is not None:
         return len(row) > 1 and bool(matching(options.device_column, row))
     return len(row) > 1 and any(plain(cell) in names.TITLES and not cell.endswith(":") for cell in row)
 
 
 def matching(name: str, titles: Sequence[str]) -> list[str]:
-    """The titles that an option means. Case and punctuation count only if one title is spelled just so."""
+    """Returns the titles that match `name`: the exact one, or else ignoring case and punctuation."""
     if name in titles:
         return [name]
     return [title for title in titles if plain(name) and plain(title) == plain(name)]
@@ -103,7 +110,7 @@ class Header:
         self._is_export = {"device", "version", MORE} <= {*titles}
 
     def columns(self) -> list[Column]:
-        """Raises FileError."""
+        """Returns the meaning of each column. Raises FileError if the header is ambiguous."""
         name_at = self._device_at()
         found = [
             Column(title, "device") if at == name_at else self._column(title)
@@ -144,7 +151,7 @@ class Header:
             role, path = _SECTIONS[field[1].lower()], _path(field[3], field[2]) if field[2] else ()
             if field[2] == "." and path[0] in AZURE_NAMES:
                 return self._left_out(title)
-            if not target and _is_secret(name):  # its section shows a purpose, and our exports have such
+            if not target and _is_secret(name):  # a section shows intent, and our exports have them
                 self._remark(f"imported, though it looks like a secret: the column {shown(title)}")
             return Column(title, role, path, kind)
         if plain(title) == "version" or title == MORE:
@@ -155,7 +162,7 @@ class Header:
         return self._other(title, name, kind)
 
     def _other(self, title: str, name: str, kind: str) -> Column:
-        """A column that names no section."""
+        """Decides the role of a column whose title names no section."""
         others = self._options.others
         if _is_secret(name):
             to = others if others in _SECTIONS else "desired"

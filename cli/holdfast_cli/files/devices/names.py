@@ -1,4 +1,4 @@
-"""Which column or field names a device, and whether a cell holds a name. Lists and imports both ask here."""
+"""Finds the column or field that names a device, and validates names, for lists and imports."""
 
 from __future__ import annotations
 
@@ -13,21 +13,24 @@ from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.tables import TOTAL
 
 TITLES: Final = ("device", "deviceid", "thingname", "thingid", "devicename", "thing", "id", "name")
-"""Of the column or field that names the device, the best first."""
+"""The possible titles of the column or field that names the device, in order of preference."""
 USUAL_TITLE: Final = re.compile(
     "devices?|things?"
     "|(dev|device|thing|client|host)?(ids?|names?|serial(number|no)?s?|eui|macaddress|imei|uuid)"
 )
-"""Matches the `plain` form of a title. It is a reason for doubt, never for choosing a column."""
+"""Matches the `plain` form of other likely titles. A match raises doubt, but never selects a column."""
 RENAME: Final = "to choose another, call it `device`"
 _COMMENT: Final = re.compile(r"# |```|\(\d+ rows?\)\Z")
 _EXPONENT: Final = re.compile(r"\d([.,]\d+)?[eE]\+\d{2,3}")
 _MAY_BE_ALTERED: Final = re.compile(r"[1-9]\d{14}0{3,}|\d+[.,]0+|\d{1,3}(,\d{3})+")
-"""A spreadsheet keeps 15 digits of a number, and may add decimals or separators."""
+"""Matches numbers that a spreadsheet may have cut to 15 digits, or given decimals or separators."""
 
 
 def best_title(titles: Sequence[str], kind: str, advice: str, remark: Remark) -> str | None:
-    """Reports its choice unless that is beyond doubt. kind: column or field."""
+    """Returns the title most likely to name the devices, or None.
+
+    Warns unless the choice is certain. `kind` is "column" or "field".
+    """
     simple = [plain(title) for title in titles]
     at = next((simple.index(title) for title in TITLES if title in simple), None)
     if at is None:
@@ -40,7 +43,7 @@ def best_title(titles: Sequence[str], kind: str, advice: str, remark: Remark) ->
 
 
 def refuse_comment(cell: str) -> None:
-    """Raises RowError."""
+    """Raises RowError if the cell is a comment or begins a row of totals."""
     if _COMMENT.match(cell) or TOTAL.match(cell):
         raise RowError(
             f"{shown(cell)} is a comment or a row of totals, not a device",
@@ -49,7 +52,7 @@ def refuse_comment(cell: str) -> None:
 
 
 def name_in(cell: str, remark: Remark) -> str:
-    """Raises RowError for what a person or a spreadsheet has put in the place of a name."""
+    """Returns the device name in a cell. Raises RowError for a comment or a spreadsheet artifact."""
     refuse_comment(cell)
     if _EXPONENT.fullmatch(cell):
         raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")

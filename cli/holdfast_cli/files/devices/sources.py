@@ -22,19 +22,19 @@ from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
 STDIN: Final = "-"
-_PACKING_MAX: Final = 2000  # beyond what deflate reaches: the documents of a fleet are nearly the same
+_PACKING_MAX: Final = 2000  # more than deflate can reach: a fleet's documents are nearly identical
 _BLOCK_CHARACTERS: Final = 64 << 10
 _FIRST_BLOCK_PAUSE_S: Final = 3600.0  # nothing is written before the end, so there is no hurry
 _JSON_BEGINS: Final = re.compile(r"\s*[\[{]")
 _ENDINGS: Final = re.compile(r"(\.shadow)?(\.(json|jsonl|ndjson|txt|csv|tsv))?(\.gz)?\Z", re.IGNORECASE)
 _ENDINGS_TEXT: Final = ".json, .jsonl, .ndjson, .txt, .csv, .tsv or .gz"
-# TextLines gives bytes that are no text as surrogates.
+# TextLines returns undecodable bytes as surrogates.
 _HALF_CHARACTER_AT_END: Final = re.compile(r"[^\ud800-\udfff]*[\ud800-\udfff]{1,3}\Z")
 _COPY_OR_ESCAPED: Final = re.compile(r"[ ()]|%[0-9A-Fa-f]{2}")  # AWS allows none of these in a name
 
 
 class Mistake(NamedTuple):
-    """A fault of a file, or of a device in it."""
+    """An error in a file, or in one of its devices."""
 
     text: str
 
@@ -43,9 +43,9 @@ class Sources:
     """The files, folders and standard input of one import.
 
     Attributes:
-        place: of what was read last, for messages.
-        bytes_read: of all files.
-        guessed: as of `Spreadsheet`, for all tables.
+        place: The location of the last item read, for messages.
+        bytes_read: The total for all files.
+        guessed: The union of `Spreadsheet.guessed` for all tables.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Sources:
         self.guessed: dict[str, Column] = {}
 
     def size(self) -> int | None:
-        """The bytes of all files. None: there is a pipe or a folder among them."""
+        """Returns the total size in bytes, or None if a source is a pipe or a folder."""
         paths = [Path(path) for path in self._paths]
         return sum(path.stat().st_size for path in paths) if all(map(Path.is_file, paths)) else None
 
@@ -84,7 +84,10 @@ class Sources:
             yield from self._unused_options()
 
     def _unused_options(self) -> Iterator[Mistake]:
-        """A mistyped name must not let its column go elsewhere."""
+        """Yields an error for each option that matches no column.
+
+        Otherwise a typo would send the intended column to the wrong field.
+        """
         titles, table = sorted(self._titles), self._table
         named = [("--column", name) for name, _ in table.columns] + [("--device-column", table.device_column)]
         for option, name in named:
@@ -104,7 +107,7 @@ class Sources:
                 yield from self._files_in(str(path), is_nested=True)
             elif _stem(name) == name and "." in name:
                 self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
-            elif path.is_file() or not path.exists():  # a broken link is a mistake, which opening reports
+            elif path.is_file() or not path.exists():  # opening a broken link reports the error
                 yield str(path), is_nested
             else:
                 self._remark("left out: links to folders, and anything that is not a regular file")
@@ -116,7 +119,7 @@ class Sources:
         if not first:
             raise FileError("it is empty: has the export failed?")
         before = self.bytes_read
-        is_json = layout.is_json(first) or first.startswith(("//", "/*", "```json"))  # to name that cause
+        is_json = layout.is_json(first) or first.startswith(("//", "/*", "```json"))  # for a better error
         for item in self._of_json(lines, block, shadow_name) if is_json else self._of_table(lines, block):
             self.bytes_read = before + lines.bytes_read
             yield item
@@ -146,7 +149,7 @@ class Sources:
             line_before = found[0]
             if isinstance(found, BadRow):
                 yield Mistake(found.problem)
-                return  # what follows a mistake in the syntax cannot be trusted
+                return  # nothing after a syntax error can be trusted
             if shadow_name.is_taken:
                 yield Mistake("the first shadow does not name its thing, and is not alone in its file")
                 return
@@ -165,14 +168,14 @@ class Sources:
 
 
 class _ShadowName:
-    """What get-thing-shadow writes does not name its thing, so the file does."""
+    """Names a shadow after its file, because the output of get-thing-shadow has no thing name."""
 
     def __init__(self, file: str, is_nested: bool, remark: Remark) -> None:
         self._file, self._is_nested, self._remark = file, is_nested, remark
         self.is_taken = False
 
     def take(self) -> str:
-        """Raises RowError."""
+        """Derives the name from the path and marks it as used. Raises RowError if that is not possible."""
         path = Path(self._file)
         if self._file in (STDIN, "/dev/stdin") or not path.is_file():
             no_name()

@@ -35,28 +35,31 @@ def find_header(block: Sequence[str], options: TableOptions) -> tuple[tables.Dia
 
 
 class Spreadsheet:
-    """One table.
+    """Reads the devices in one table.
 
     Attributes:
-        titles: the column names of all its headers so far.
-        guessed: by the path of a field, the column in which a number or truth value may be meant as text.
+        titles: The column names of all headers so far.
+        guessed: The columns in which a number or boolean may be meant as text, by the path of their field.
     """
 
     def __init__(self, header: tuple[tables.Dialect, int], options: TableOptions, remark: Remark) -> None:
-        """header: as from `find_header`."""
+        """Creates a reader for the table whose `header` was located by `find_header`."""
         self._dialect, self._header_line = header
         self._options, self._remark = options, remark
         self._decimal = {"point": ".", "comma": ",", None: ""}[options.decimal]
         self.titles: set[str] = set()
         self.guessed: dict[str, Column] = {}
         self._columns: list[Column] = []
-        self._sections: set[str] = set()  # that have a column
+        self._sections: set[str] = set()  # the sections that have a column
         self._types: dict[Column, set[type]] = {}
         self._has_line_end, self._is_export = True, False
         self._lacks_last_row = False
 
     def entries(self, lines: Iterable[str]) -> Iterator[tuple[int, Entry] | BadRow]:
-        """Each row with its line. Raises FileError."""
+        """Yields the line number and entry of each row, or a BadRow.
+
+        Raises FileError if the table as a whole is invalid.
+        """
         for found in tables.cells(self._watched(lines), self._dialect):
             if found[0] < self._header_line:
                 continue
@@ -98,7 +101,7 @@ class Spreadsheet:
     # ---- column names ----
 
     def _is_header_again(self, row: Sequence[str]) -> bool:
-        """Whether another file follows, which was joined to the first."""
+        """Returns whether the row is the header of another file that was appended to the first."""
         titles = [column.title for column in self._columns if column.title]
         name = next((column.title for column in self._columns if column.role == "device"), None)
         if name not in row or any(map(str.isdigit, row)):
@@ -114,7 +117,7 @@ class Spreadsheet:
         except FileError as problem:
             raise FileError(f"line {line}: {problem}") from None
         self.titles.update(titles)
-        self._is_export = MORE in titles  # which quotes each text that looks like a number
+        self._is_export = MORE in titles  # our exports quote all text that looks like a number
         roles = {column.role for column in self._columns}
         self._sections, self._lacks_last_row = roles & {*SECTIONS}, MORE in roles
 
@@ -159,7 +162,7 @@ class Spreadsheet:
         return entry
 
     def _or(self, advice: str) -> str:
-        """Advice about an option that only an import has."""
+        """Returns ", or ADVICE" for an import, and nothing for a list, which lacks the option."""
         return "" if self._options.is_list else f", or {advice}"
 
     def _take(self, entry: Entry, column: Column, cell: str) -> None:
@@ -195,7 +198,7 @@ class Spreadsheet:
 
 
 def _advice(column: Column, problem: RowError) -> str:
-    """The option that reads a refused cell without a change of the file."""
+    """Suggests the option that gets past a refused cell without editing the file."""
     if isinstance(problem, cells.DecimalSignError) or column.role not in SECTIONS:
         return ""
     if not column.path:

@@ -33,9 +33,13 @@ class Staging:
     """
 
     def __init__(self, rules: str, remark: Remark, *, as_patches: bool = False) -> None:
-        """rules: the schema of the namespace; empty: none.
+        """Opens the temporary database.
 
-        as_patches: nulls stay, and the caller checks the merged document against the schema.
+        Args:
+            rules: The namespace's schema, or an empty string if it has none.
+            remark: Receives warnings.
+            as_patches: Whether to keep nulls. The caller must then check the merged document against the
+                schema.
         """
         self._rules, self._remark, self._as_patches = "" if as_patches else rules, remark, as_patches
         self._latest_ms = round(1000 * time.time()) + _DAY_MS
@@ -50,7 +54,7 @@ class Staging:
         self._database.close()
 
     def add(self, entry: Entry, place: str) -> None:
-        """Raises RowError."""
+        """Validates a device and stores its request. Raises RowError if it is invalid or a duplicate."""
         if type(entry.name) is not str or not entry.name:
             raise RowError("a device needs a name that is text", f"not {shown(entry.name)}")
         try:
@@ -76,13 +80,14 @@ class Staging:
             self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
 
     def outer_names(self) -> set[str]:
-        """The lowest and the highest name."""
-        # Not by the index: SQLite writes its last pages when it reads others, and a full disk must show now.
+        """Returns the lowest and the highest device name."""
+        # The query avoids the index so that a full disk shows now: SQLite writes its last pages when it reads
+        # others.
         found = self._database.execute("SELECT min(name), max(name) FROM devices NOT INDEXED").fetchone()
         return set(filter(None, found))
 
     def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
-        """Each request with its place, in the order of the files."""
+        """Yields each request with its location, in file order."""
         for place, data in self._database.execute("SELECT place, request FROM devices ORDER BY rowid"):
             yield place, pb.DevicesImportRequest.FromString(data)
 
@@ -121,7 +126,7 @@ class Staging:
         if len(valid) < len(times):
             self._remark("left out: times of fields that are not between 1970 and now")
         if valid and len(valid) == len(patches.fields(values)):
-            # The usual time is given once, for the whole section: each path is work for the node.
+            # The most common time is sent once for the whole section, because each path is work for the node.
             usual = statistics.mode(valid.values())
             valid = {"": usual} | {path: at for path, at in valid.items() if at != usual}
         for path, time_ms in valid.items():

@@ -1,4 +1,4 @@
-"""The times of fields in the metadata of other systems, in ms since 1970. 0: there is none."""
+"""Reads the times of fields from other systems' metadata, in ms since 1970, or 0 if absent."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from holdfast_cli.files.problems import RowError
 
 
 def of_fields(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:
-    """The time of each field by its JSON Pointer, from metadata that have the shape of the values."""
+    """Returns each field's time by JSON Pointer, from metadata that mirrors the shape of the values."""
     _refuse_text(metadata)
     found: dict[str, int] = {}
     for name, value in values.items() if type(metadata) is dict else ():
@@ -28,7 +28,10 @@ def of_fields(values: Json, metadata: Any, time_of: Callable[[Any], int], above:
 
 
 def _refuse_text(metadata: Any) -> None:
-    """Values that have become text look valid. Their metadata, which lie as deep, show the damage."""
+    """Raises RowError if PowerShell has flattened nested objects into text.
+
+    The flattened values look valid, but their metadata is nested just as deeply and reveals the damage.
+    """
     if type(metadata) is str and metadata.startswith(("@{", "System.")):
         raise RowError(
             f"PowerShell has turned inner objects into text such as {shown(metadata)}",
@@ -37,7 +40,7 @@ def _refuse_text(metadata: Any) -> None:
 
 
 def of_aws(metadata: Any) -> int:
-    """An array has a time for each value in it."""
+    """Returns the latest timestamp in a field's AWS metadata, which has one per array element."""
     if type(metadata) is dict:
         if type(seconds := metadata.get("timestamp")) is int:
             return 1000 * seconds
@@ -50,7 +53,10 @@ def of_azure(metadata: Any) -> int:
 
 
 def of_text(text: Any) -> int:
-    """Of ISO 8601. Azure writes never as the year 1."""
+    """Parses an ISO 8601 time.
+
+    Returns 0 if it is invalid or before 1970, because Azure writes "never" as the year 1.
+    """
     try:
         moment = datetime.fromisoformat(text)
     except (TypeError, ValueError):

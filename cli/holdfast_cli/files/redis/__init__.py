@@ -1,1 +1,1 @@
-"""Redis as a server, snapshot, commands or JSON. Each reader gives keys, which `keys.py` turns into rows."""
+"""Reads Redis keys from a server, a snapshot, commands or JSON. `keys.py` turns the keys into rows."""

@@ -1,8 +1,8 @@
-"""Reads dumps that consist of commands: in the protocol of Redis (RESP), or as text.
+"""Reads dumps that consist of commands, in the Redis protocol (RESP) or as text.
 
-The commands are replayed in memory before any key is given, because one key's commands need not be adjacent:
-redis-dump-go writes with several workers. A command that is not known refuses the file, as it might change
-any key.
+All commands are replayed in memory before any key is yielded, because one key's commands need not be
+adjacent: redis-dump-go writes with several workers. A file with an unknown command is refused, because that
+command might change any key.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ Command = tuple[int, list[bytes]]
 
 
 def read(content: BinaryIO) -> Iterator[RedisKey]:
-    """Reads the whole file before it returns. Raises FileError."""
+    """Replays the whole file and returns the resulting keys, or raises FileError."""
     data = bytearray()
     while block := content.read(1 << 20):
         data += block
@@ -104,7 +104,7 @@ def _escaped(found: re.Match[bytes]) -> bytes:
 
 
 class _Replay:
-    """The keys that commands leave."""
+    """Replays commands in memory to compute the resulting keys."""
 
     def __init__(self) -> None:
         self._keys: dict[tuple[int, bytes], RedisKey] = {}

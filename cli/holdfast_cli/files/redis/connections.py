@@ -1,4 +1,4 @@
-"""A connection to one process of Redis, which has all its keys at hand.
+"""A connection to one Redis process that has loaded all its keys.
 
 Invariant: all replies come from the same process. A cursor of SCAN means nothing to another one, which would
 skip keys without an error.
@@ -25,15 +25,15 @@ Command = tuple[str | bytes | int, ...]
 
 
 class Connection:
-    """Sends commands that only read, so that each can be retried. All methods raise FileError.
+    """Sends read-only commands, which can safely be retried. Failures are raised as FileError.
 
     Attributes:
-        info: the fields of INFO at the last check.
+        info: The fields of INFO at the last check.
     """
 
     def __init__(self, address: Address) -> None:
         try:
-            import redis  # an extra
+            import redis  # an optional dependency
         except ImportError:
             raise FileError("reading a running Redis needs the extra `redis`: pip install redis") from None
         self.address = address
@@ -57,19 +57,19 @@ class Connection:
         return f"<Connection to {self.address}>"
 
     def close(self) -> None:
-        """The next command connects again."""
+        """Disconnects. The next command connects again."""
         self._socket.disconnect()
 
     def check(self) -> None:
-        """Refuses a server that may lack keys, or that is not the process that it was."""
+        """Raises FileError if the server may lack keys, or has been restarted or replaced."""
         self.ask([])
 
     def one(self, *command: str | bytes | int) -> Any:
-        """The reply to a command that must succeed."""
+        """Sends a command that must succeed, and returns its reply."""
         return self.sure(self.ask([command])[0])
 
     def sure(self, reply: Any) -> Any:
-        """The reply, unless it is an error."""
+        """Returns the reply, or raises FileError if it is an error."""
         if isinstance(reply, Exception):
             advice = f": {_RIGHTS}" if isinstance(reply, self._errors.NoPermissionError) else ""
             if "SELECT is not allowed" in str(reply):
@@ -78,7 +78,10 @@ class Connection:
         return reply
 
     def ask(self, commands: Sequence[Command]) -> list[Any]:
-        """The replies, in one round trip. An error of a single command is returned as an exception."""
+        """Sends the commands in one round trip, and returns their replies.
+
+        The error of an individual command is returned as an exception, not raised.
+        """
         pauses = iter(PAUSES_S if self.info else ())
         must_check = not commands
         while True:
@@ -86,7 +89,7 @@ class Connection:
                 if must_check:
                     self._check(self.sure(self._exchange([("INFO",)])[0]))
                 return self._exchange(commands)
-            except FileError:  # a ValueError, but no fault of the connection
+            except FileError:  # it is a ValueError, but not a connection failure
                 raise
             except self._errors.BusyLoadingError:
                 raise self._still_loading() from None
@@ -95,7 +98,7 @@ class Connection:
                     f"{self.address} requires a password, or has refused this one: set"
                     f" {PASSWORD_VARIABLES[0]}, and name a user as in redis://USER@HOST"
                 ) from None
-            except self._errors.ResponseError as problem:  # of AUTH or SELECT
+            except self._errors.ResponseError as problem:  # AUTH or SELECT failed
                 self.sure(problem)
             except (self._errors.RedisError, OSError, ValueError) as problem:
                 self.close()
@@ -148,17 +151,17 @@ class Connection:
         return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
 
     def _without_secrets(self, problem: Exception) -> str:
-        """A server that does not know AUTH quotes its arguments."""
+        """Returns the error text without arguments, which a server that lacks AUTH would echo."""
         return str(problem).partition(", with args beginning")[0]
 
 
 def _lacks_ip_address(problem: Exception) -> bool:
-    """Whether the certificate is not for the IP address that was dialled. redis-py wraps the TLS error."""
+    """Returns whether redis-py's error wraps a TLS failure for a mismatched IP address."""
     return getattr(problem.__context__, "verify_code", None) == _IP_ADDRESS_MISMATCH
 
 
 def _dialling(library: Any, ip_address: str) -> Any:
-    """A class of TLS connections that go to this address, and verify the certificate for their `host`.
+    """Returns a connection class that dials `ip_address` but verifies the certificate for `host`.
 
     Hosted clusters, such as Azure's, announce IP addresses, but their certificates have only the cluster's
     name. redis-py has no setting for that, so this replaces the step below its TLS layer.

@@ -1,7 +1,7 @@
-"""Finds the hashes of a snapshot whose fields have times to live, which rdb-py drops without a sign.
+"""Finds the hashes in a snapshot whose fields have times to live, which rdb-py silently drops.
 
-Such a record is the byte 24 or 25, the key, and a time of 48 bits in 8 bytes (rdbSaveObject in Redis's
-rdb.c). Every place with this form is taken, so none is missed. A value that imitates the record of another
+Such a record is the byte 24 or 25, the key, and a 48-bit time in 8 bytes (rdbSaveObject in Redis's rdb.c).
+Every position that matches this form counts, so none is missed. A value that imitates the record of another
 hash gets that hash reported; it never changes what is stored.
 """
 
@@ -22,7 +22,7 @@ _COMPRESSED: Final = 0xC3
 
 
 def names(path: Path) -> set[bytes]:
-    """Their keys, among other bytes that are no keys."""
+    """Returns the keys of all hashes with expiring fields, along with some false positives."""
     found = set()
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         for place in _TYPE.finditer(data):
@@ -32,12 +32,15 @@ def names(path: Path) -> set[bytes]:
 
 
 def _length(data: mmap.mmap, at: int) -> tuple[int, int]:
-    """A length of 6 or 14 bits, and the position after it. Longer ones are too long for a key."""
+    """Decodes a length of 6 or 14 bits, and returns it with the next position.
+
+    A key never needs more bits.
+    """
     return (data[at], at + 1) if data[at] < 0x40 else ((data[at] - 0x40) << 8 | data[at + 1], at + 2)
 
 
 def _key(data: mmap.mmap, at: int) -> bytes:
-    """Empty: no key and time are there."""
+    """Decodes the key at this position, or returns b"" unless a key and a time are there."""
     form = data[at]
     if form in _NUMBER_BYTES:
         size, at = _NUMBER_BYTES[form], at + 1

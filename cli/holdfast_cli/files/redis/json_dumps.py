@@ -22,7 +22,7 @@ from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.redis.keys import STORED_TYPES, RedisKey, now_ms
 from holdfast_cli.files.rows import BadRow, Number, RepeatedFields, bad_row, json_text, ttl_of
 
-_DOCUMENTS: Final = ("json", "rejson-rl")  # of RedisJSON; they are text
+_DOCUMENTS: Final = ("json", "rejson-rl")  # RedisJSON's types, which are stored as text
 _TYPES: Final = (*STORED_TYPES, *_DOCUMENTS, "stream", "timeseries", "tsdb-type", "none")
 _OF_A_TOOL: Final = {"db", "memoryUsage", "mem", "event", "absoluteTTL"}
 _VALUES: Final = ("value", "hash", "values", "members", "entries")
@@ -39,7 +39,7 @@ _NAMED: Final = re.compile(
 
 
 def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
-    """The keys of a file that begins with this text. None: it is no such dump."""
+    """Returns the keys of a dump that begins with `block`, or None if the file is not a dump."""
     first = next(json_rows.across_lines([block], is_all=False), None)
     fields = first[1] if first and not isinstance(first, BadRow) and isinstance(first[1], dict) else {}
     if any(isinstance(value, str) for value in fields.values()):
@@ -55,7 +55,10 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
 
 
 def _is_of_a_tool(fields: dict[str, Any]) -> bool:
-    """People's own files may have a field `type` too."""
+    """Returns whether an object comes from a dump tool.
+
+    A field `type` is not enough, because users' own files may have one too.
+    """
     kind, ttl = fields.get("type"), fields.get("ttl")
     has_type = isinstance(kind, str) and kind.lower() in _TYPES
     if "key" not in fields or fields.keys() - _FIELDS or not has_type:
@@ -77,7 +80,7 @@ def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Found]:
     found = json_rows.across_lines(chain([start.replace("{", "[", 1)], pieces), in_object=True)
     for name in found:
         item = name if isinstance(name, BadRow) else next(found, None)
-        if isinstance(item, BadRow):  # after a mistake, a field of a hash might be taken for a key
+        if isinstance(item, BadRow):  # after an error, a hash field might be mistaken for a key
             yield item._replace(problem=f"{item.problem}; the rest of the file is not read")
             return
         if item is None or not isinstance(item[1], dict):
@@ -112,12 +115,15 @@ def _key(found: json_rows.Found) -> RedisKey | BadRow:
 
 
 def _bytes(text: Any) -> bytes:
-    """redis-dump for Ruby writes binary data as they are."""
+    """Encodes text, restoring the raw binary data that redis-dump for Ruby writes."""
     return str.encode(text, "utf-8", "surrogateescape")
 
 
 def _string(value: Any, fields: dict[str, Any]) -> bytes:
-    """With --base64, redis-dump for Ruby writes lines of base64, and `size` is their decoded size."""
+    """Returns the bytes of a string value, decoding base64 where necessary.
+
+    With --base64, redis-dump for Ruby writes lines of base64, and `size` is their decoded size.
+    """
     data = _bytes(json_text(value) if isinstance(value, dict | list | bool) else value)
     if data.endswith(b"\n") and "db" in fields and int(fields.get("size", len(value))) < len(value):
         with suppress(ValueError):
@@ -128,7 +134,10 @@ def _string(value: Any, fields: dict[str, Any]) -> bytes:
 
 
 def _expires_ms(fields: dict[str, Any]) -> int | None:
-    """`ttl` counts from now, as in the tools' own loaders."""
+    """Returns the expiry in ms since 1970, or None if the key never expires.
+
+    A relative `ttl` counts from now, as in the tools' own loaders.
+    """
     ttl = next((fields[name] for name in ("ttl", "absoluteTTL", "expiration") if name in fields), None)
     if ttl is None:
         return round(float(fields["expireat"]) * 1000) if fields.get("expireat") else None

@@ -1,6 +1,6 @@
-"""A key of Redis becomes a row: a string as it is, a collection as JSON, with the time that it has left.
+"""Converts Redis keys to rows with their remaining time to live. Collections become JSON.
 
-Invariant: every key of the chosen database gives a `Row`, a `BadRow` or the remark EXPIRED.
+Invariant: every key of the chosen database yields a `Row`, a `BadRow` or the warning EXPIRED.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ class RedisKey(NamedTuple):
     """One key of a dump.
 
     Attributes:
-        line: where it begins. In a snapshot: the number of the key.
-        db: the number of its database.
-        name: the key.
-        kind: its type in Redis.
-        value: the bytes of a string. Otherwise what JSON can hold, in which text may be bytes.
-            A RowError: why the reader has no value.
-        expires_ms: since 1970. None: never.
-        is_of_text: the tool wrote text, and may have replaced bytes that are none.
+        line: The line where the key begins or, in a snapshot, its ordinal number.
+        db: The number of its database.
+        name: The key itself.
+        kind: Its Redis type.
+        value: The bytes of a string, or a JSON-like structure whose text may be bytes, or a RowError that
+            says why there is no value.
+        expires_ms: The expiry in ms since 1970, or None if the key never expires.
+        is_of_text: Whether the tool wrote text, and so may have replaced undecodable bytes.
     """
 
     line: int
@@ -46,19 +46,25 @@ class RedisKey(NamedTuple):
 
 
 def now_ms() -> int:
-    """The clock of `RedisKey.expires_ms`."""
+    """Returns the current time on the clock of `RedisKey.expires_ms`."""
     return time.time_ns() // 1_000_000
 
 
 def ttl_now_ms(row: Row) -> int:
-    """The time to live for a write that begins now: a row may have waited for a slow cluster. 0: never."""
+    """Returns the time to live for a write that begins now, or 0 if the key never expires.
+
+    It is recomputed because the row may have waited for a slow cluster.
+    """
     if row.expires_ms is None:
         return row.ttl_ms or 0
     return max(row.expires_ms - now_ms(), TTL_MS_MIN)
 
 
 def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> Iterator[Row | BadRow]:
-    """The rows of one database. db None: the first key's database; keys in others are bad rows."""
+    """Yields the rows of one database.
+
+    If `db` is None, the first key's database is used, and keys in other databases are bad rows.
+    """
     first = db
     for key in keys:
         if isinstance(key, BadRow):
@@ -119,7 +125,7 @@ def _as_text(value: Any) -> Any:
 
 
 def collection(kind: str, content: Any) -> Any:
-    """Gives sets, and dicts of members and scores, the order that they have in a row."""
+    """Sorts a set by member and a sorted set by score, and returns other content unchanged."""
     if kind == "zset":
         return sorted(content.items(), key=lambda pair: (pair[1], pair[0]))
     return sorted(content) if kind == "set" else content

@@ -23,17 +23,17 @@ _MOVING: Final = "the Redis Cluster is moving slots or has changed a primary: lo
 
 
 class Server:
-    """One database of a server, or of all primaries of its cluster. It only reads.
+    """Reads one database from a server, or from all primaries of its cluster.
 
     Attributes:
-        total: the keys of the database at the beginning.
-        bytes_read: about how many of them SCAN has passed, under the name that a file has for its progress.
-        listed: the keys that SCAN has returned.
-        elsewhere: the number of keys in each other database.
+        total: The number of keys in the database at the start.
+        bytes_read: Roughly how many keys SCAN has passed. The name matches a file's progress counter.
+        listed: The number of keys that SCAN has returned.
+        elsewhere: The number of keys in each other database.
     """
 
     def __init__(self, address: Address, pattern: bytes | None) -> None:
-        """Checks every node. Raises FileError."""
+        """Connects to every node and checks it, or raises FileError."""
         self._pattern = pattern
         self._before_read: Callable[[], None] = lambda: None
         self._first = Connection(address)
@@ -64,15 +64,18 @@ class Server:
         return f"database {self._first.address.db} of {kind} at {self._first.address}"
 
     def call_before_read(self, function: Callable[[], None]) -> None:
-        """It is called before each page of keys."""
+        """Registers a function to call before each page of keys."""
         self._before_read = function
 
     def has_more(self, _timeout_s: float, /) -> bool:
-        """A server can always be asked."""
+        """Returns True, because a server can be queried at any time."""
         return True
 
     def keys(self, remark: Remark) -> Iterator[RedisKey]:
-        """Can be read once. Raises FileError."""
+        """Yields all keys and then closes the connections.
+
+        Iterate only once. Raises FileError if reading fails.
+        """
         db = self._first.address.db
         try:
             for node in self._nodes:
@@ -108,7 +111,7 @@ class Server:
             )
 
     def _slots_now(self) -> list[tuple[int, int, str, int]]:
-        """First slot, last slot, host and port of each range. Empty: it is no cluster."""
+        """Returns the first slot, last slot, host and port of each range, or [] if it is not a cluster."""
         if self._mode() != "cluster" and self._first.info.get("cluster_enabled") != "1":
             return []
         own = "localhost" if self._first.address.port is None else self._first.address.host
@@ -123,7 +126,10 @@ class Server:
         return slots
 
     def _check(self) -> None:
-        """A key that moves to a node that was read already would be missed."""
+        """Checks all nodes, and raises FileError if slots are moving or have moved.
+
+        A key that moves to a node that was already read would be missed.
+        """
         for node in self._nodes:
             node.check()
             if self._slots and re.search(rb"\[\d+-[<>]-", node.one("CLUSTER", "NODES")):

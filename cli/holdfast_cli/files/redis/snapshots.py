@@ -18,14 +18,14 @@ from holdfast_cli.files.redis import expiring_fields
 from holdfast_cli.files.redis.keys import ADVICE, FIELDS_EXPIRE, FROM_SERVER, RedisKey, collection
 
 BEGINS: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
-# The library calls the rest of the file its checksum. `redis-cli --rdb -` adds a mark to it.
+# The library returns the rest of the file as the checksum, and `redis-cli --rdb -` appends a marker.
 _END: Final = re.compile(rb".{0,8}([0-9a-f]{40})?\s*", re.DOTALL)
 
 
 def read(content: BinaryIO) -> Iterator[RedisKey]:
-    """Checks a copy of the whole snapshot before it returns. Raises FileError."""
+    """Copies and checks the whole snapshot, then returns its keys. Raises FileError if that fails."""
     try:
-        from rdb import RdbDecoder  # an extra
+        from rdb import RdbDecoder  # an optional dependency
     except ImportError:
         raise FileError("a Redis snapshot needs the extra `redis`: pip install rdb-py") from None
     try:

@@ -1,4 +1,4 @@
-"""The URL of a running Redis or Valkey. No message shows its login or a parameter's value."""
+"""Parses Redis and Valkey URLs. No error message shows the login or a parameter's value."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _FORM: Final = "write redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://... for
 
 @dataclass(frozen=True)
 class Address:
-    """Where a server is, and how to log in.
+    """The address and credentials of a server.
 
     Attributes:
-        host: with port None, the path of a socket.
-        db: the number of the database.
-        tls: the files and checks for TLS, by their names in redis-py. None: no TLS.
-        login: user name and password, by their names in redis-py.
-        cluster_host: the host in the URL, if this is a primary that the server there has announced.
+        host: The host name, or the path of a Unix socket if `port` is None.
+        db: The number of the database.
+        tls: The TLS arguments for redis-py, or None without TLS.
+        login: The user name and password, as arguments for redis-py.
+        cluster_host: The host in the URL, if this is a primary that the server there has announced.
     """
 
     host: str
@@ -47,7 +47,7 @@ class Address:
         return self.tls is not None and not self.tls["ssl_check_hostname"]
 
     def of_primary(self, host: str, port: int) -> Address:
-        """The address of a primary that this server announces."""
+        """Returns the address of a primary that this server announces."""
         return replace(self, host=host, port=port, cluster_host=self.host)
 
     def __str__(self) -> str:
@@ -56,14 +56,10 @@ class Address:
 
 
 def parse(url: str, db: int | None) -> Address:
-    """Unlike redis-py's parser, it takes a password with an unescaped `/`, `#` or `?`.
+    """Parses a URL that matches BEGINS, or raises FileError.
 
-    Args:
-        url: matches BEGINS.
-        db: the value of --redis-db.
-
-    Raises:
-        FileError: it cannot be used.
+    Unlike redis-py's parser, it accepts a password with an unescaped `/`, `#` or `?`. `db` is the value of
+    --redis-db.
     """
     scheme, _, rest = url.partition("://")
     scheme = scheme.lower().replace("valkey", "redis")
@@ -93,7 +89,7 @@ def parse(url: str, db: int | None) -> Address:
 
 
 def _take_tls(given: dict[str, str]) -> dict[str, Any]:
-    """Removes the parameters for TLS. Every check is on unless one of them turns it off."""
+    """Pops the TLS parameters from `given`. Every check is on unless a parameter turns it off."""
     tls: dict[str, Any] = {name: given.pop(name) for name in _TLS_FILES if name in given}
     for name, choices in _TLS_CHECKS.items():
         if name in given:

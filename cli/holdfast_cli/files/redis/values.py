@@ -1,6 +1,7 @@
-"""Reads the values of some keys from a running Redis.
+"""Reads the values of a list of keys from a running Redis.
 
-Sizes are asked first: a value that is too large is not fetched, and one round trip brings about GROUP_BYTES.
+Sizes are queried first, so that an oversized value is not fetched and one round trip returns about
+GROUP_BYTES.
 """
 
 from __future__ import annotations
@@ -20,12 +21,15 @@ _ITEM_BYTES_MIN: Final = 3  # in JSON: two quotes and a comma
 _UNKNOWN_ITEM_BYTES: Final = 16 << 10  # assumed where MEMORY USAGE is not allowed
 _LENGTH: Final = {"hash": "HLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD"}
 _SCAN: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
-_NO_KEY: Final = -2  # of PTTL and HPTTL
+_NO_KEY: Final = -2  # the reply of PTTL and HPTTL for a missing key or field
 _CHANGED: Final = "its type changed while it was read"
 
 
 class Value(NamedTuple):
-    """kind, content and expires_ms are as in `RedisKey`. kind "none": the key is gone."""
+    """A key as fetched from the server, with the meanings of `RedisKey`.
+
+    `kind` is "none" if the key is gone.
+    """
 
     name: bytes
     kind: str
@@ -34,7 +38,7 @@ class Value(NamedTuple):
 
 
 class _Plan(NamedTuple):
-    """How to fetch a key. size: in bytes, of one reply. items: of one reply."""
+    """The plan for fetching a key: its estimated `size` in bytes, and the `items` per reply."""
 
     name: bytes
     kind: str
@@ -43,7 +47,7 @@ class _Plan(NamedTuple):
 
 
 def read(server: Connection, names: list[bytes]) -> Iterator[Value]:
-    """One value for each name, in any order. Raises FileError."""
+    """Yields one value for each name, in any order, or raises FileError."""
     group: list[_Plan] = []
     size = 0
     for plan in _plans(server, names):
@@ -64,7 +68,7 @@ def _ask(server: Connection, commands: list[Command]) -> list[Any]:
 
 
 def _has_other_type(server: Connection, reply: Any) -> bool:
-    """Raises FileError for any other error."""
+    """Returns whether the reply is WRONGTYPE. Raises FileError for any other error."""
     if isinstance(reply, Exception) and str(reply).startswith("WRONGTYPE"):
         return True
     server.sure(reply)
@@ -109,7 +113,10 @@ def _page(plan: _Plan, position: int) -> Command:
 
 
 def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
-    """The time to live is asked after the value, so a key that expires in between is not stored for ever."""
+    """Fetches the values of a group of keys, and then their times to live.
+
+    In this order, a key that expires in between is not stored forever.
+    """
     values = []
     for plan, reply in zip(group, server.ask([_page(plan, 0) for plan in group]), strict=True):
         try:
@@ -119,7 +126,7 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
     hashes = [value for value in values if value.kind == "hash" and isinstance(value.content, dict)]
     commands: list[Command] = [("PTTL", value.name) for value in values]
     commands += [("HPTTL", value.name, "FIELDS", len(value.content), *value.content) for value in hashes]
-    asked_ms = now_ms()  # Times that are left make the clock of Redis irrelevant.
+    asked_ms = now_ms()  # Relative times make Redis's clock irrelevant.
     replies = server.ask(commands)
     of_fields = {value.name: reply for value, reply in zip(hashes, replies[len(values) :], strict=True)}
     for value, reply in zip(values, replies, strict=False):
@@ -133,7 +140,10 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
 
 
 def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
-    """Reads on from the first reply. None: the key is gone. Raises RowError."""
+    """Returns a key's whole content, fetching the pages that follow `reply`.
+
+    Returns None if the key is gone, and raises RowError if it is too large or has changed type.
+    """
     items: dict[Any, Any] = {}  # SCAN may return an item twice
     size = 0
     while not _has_other_type(server, reply):
@@ -165,7 +175,7 @@ def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
 def _lasting_fields(
     server: Connection, fields: dict[bytes, bytes], left_ms: int, reply: Any
 ) -> tuple[Any, int]:
-    """The fields that have not expired and their common time to live, or a RowError if they have none."""
+    """Returns the unexpired fields and their common time to live, or a RowError if the times differ."""
     if left_ms == _NO_KEY or (isinstance(reply, Exception) and "unknown command" in str(reply).lower()):
         return fields, left_ms  # before Redis 7.4 and Valkey 9, fields do not expire
     if _has_other_type(server, reply):

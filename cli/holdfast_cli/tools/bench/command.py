@@ -68,12 +68,11 @@ DELETE_S = 30.0
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "bench", EXAMPLES)(bench)
 
 
 class Measured(NamedTuple):
-    """The result. is_clean: the keys of the bench are deleted, or were to be kept."""
+    """The result of a benchmark. `is_clean` is True if its keys were deleted or were meant to be kept."""
 
     timeline: Timeline
     is_interrupted: bool
@@ -159,7 +158,7 @@ async def _measure(load: Workers, plan: Plan) -> Timeline:
         restore_signals()  # a second Ctrl-C ends the bench immediately
         loop.call_soon_threadsafe(load.stop)
 
-    # Not `add_signal_handler`, which the loops of Windows lack.
+    # Event loops on Windows lack `add_signal_handler`.
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     for number in handlers:
         signal.signal(number, stop)
@@ -204,5 +203,4 @@ async def _delete_all(client: Client, plan: Plan) -> bool:
 
 
 def _delete_command(plan: Plan, prefix: bytes) -> str:
-    """The command that deletes the keys of a prefix."""
     return f"holdfast del -n {plan.namespace} --paged --prefix {shlex.quote(bytes_text(prefix))}"

@@ -1,4 +1,4 @@
-"""The operations of a bench by outcome: counted for each second, and added up over seconds and processes."""
+"""Counts a benchmark's operations by outcome, for each second and summed over processes."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ class Failure(NamedTuple):
 
 
 class Counts:
-    """Counts over a period of time.
+    """The operation counts for a period of time.
 
     Attributes:
-        seconds: length of the period.
-        latencies: kind of operation -> latencies of those that were answered.
-        failed: number of failures of each kind.
-        served: (node, level) -> number of reads that the node answered at this level.
-        found: reads that found their key.
-        not_begun: operations that were due, but for which no caller was free until the end.
+        seconds: The length of the period.
+        latencies: The latencies of answered operations, by kind of operation.
+        failed: The number of failures of each kind.
+        served: The number of reads that were answered, by node and read level.
+        found: The number of reads that found their key.
+        not_begun: The number of operations that were due, but never got a free caller.
     """
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Counts:
         self.not_begun = 0
 
     def merge(self, other: Counts) -> None:
-        """Adds other counts, but not their time: processes run at the same time."""
+        """Adds other counts, but not their duration, because processes run concurrently."""
         for kind, latencies in other.latencies.items():
             self.latencies[kind].merge(latencies)
         self.failed.update(other.failed)
@@ -48,25 +48,24 @@ class Counts:
         self.not_begun += other.not_begun
 
     def all_latencies(self) -> Latencies:
-        """The latencies of all kinds of operations."""
+        """Returns one histogram for all kinds of operations."""
         whole = Latencies()
         for latencies in self.latencies.values():
             whole.merge(latencies)
         return whole
 
     def error_count(self) -> int:
-        """The number of operations that failed."""
         return sum(self.failed.values())
 
     def by_reason(self) -> dict[str, int]:
-        """Reason -> number of failures, the most frequent first."""
+        """Returns the number of failures for each reason, the most frequent first."""
         reasons: Counter[str] = Counter()
         for failed, count in self.failed.items():
             reasons[failed.reason] += count
         return dict(reasons.most_common())
 
     def wire(self) -> dict[str, Any]:
-        """The counts as JSON."""
+        """Returns the counts in a JSON-serializable form."""
         return {
             "seconds": self.seconds,
             "latencies": {kind: latencies.wire() for kind, latencies in self.latencies.items()},
@@ -78,7 +77,7 @@ class Counts:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Counts:
-        """Converts the result of `wire` back."""
+        """Rebuilds the counts from the result of `wire`."""
         made = cls()
         made.seconds, made.found, made.not_begun = wire["seconds"], wire["found"], wire["not_begun"]
         made.latencies.update(

@@ -1,4 +1,4 @@
-"""The load that one process makes: concurrent callers over one client, counted second by second.
+"""Generates one process's load with concurrent callers on one client, and counts it per second.
 
 loops.py decides when an operation starts.
 
@@ -50,7 +50,7 @@ class Generator:
         self._is_stopped = False
 
     def stop(self) -> None:
-        """Starts no further operation. Those in flight are still counted."""
+        """Stops starting operations. Operations in flight are still counted."""
         self._is_stopped = True
         self._loops.stop()
 

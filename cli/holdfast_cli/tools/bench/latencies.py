@@ -18,7 +18,7 @@ HALF: Final = 1 << (BITS - 1)
 
 
 def greatest_of(bucket: int) -> int:
-    """The largest latency in a bucket."""
+    """Returns the largest latency in a bucket."""
     if bucket < 2 * HALF:
         return bucket
     shift = bucket // HALF - 1
@@ -57,7 +57,7 @@ class Latencies:
         self.max_us = max(self.max_us, other.max_us)
 
     def percentile(self, percent: float) -> int | None:
-        """The latency in microseconds that `percent` of all operations did not exceed, if there were any."""
+        """Returns a percentile of the latencies in microseconds, or None if there are none."""
         rank = max(math.ceil(self.count * percent / 100), 1)
         seen = 0
         for bucket in sorted(self._counts):
@@ -67,16 +67,16 @@ class Latencies:
         return None
 
     def mean(self) -> float | None:
-        """The mean in microseconds. None: there were no operations."""
+        """Returns the mean in microseconds, or None if there were no operations."""
         return self.sum_us / self.count if self.count else None
 
     def wire(self) -> dict[str, Any]:
-        """The histogram as JSON."""
+        """Returns the histogram in a JSON-serializable form."""
         return {"sum_us": self.sum_us, "max_us": self.max_us, "counts": self._counts}
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Latencies:
-        """Converts the result of `wire` back. JSON has turned the bucket numbers into text."""
+        """Rebuilds a histogram from the result of `wire`, whose bucket numbers JSON has turned into text."""
         made = cls()
         made._counts = {int(bucket): count for bucket, count in wire["counts"].items()}
         made.count = sum(made._counts.values())

@@ -1,4 +1,4 @@
-"""The loops of a load: when concurrent callers start their operations.
+"""Decides when the concurrent callers of a load start their operations.
 
 Closed loop (no rate): a caller starts its next operation when the last one is answered.
 
@@ -25,7 +25,7 @@ Operate = Callable[[float, bool], Awaitable[None]]
 
 
 class Loops:
-    """Runs callers once. The arguments are as in `plan.Plan`, and `phase` is as in `Pace`."""
+    """Runs the callers of one measurement. The arguments mean the same as in `plan.Plan` and `Pace`."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Loops:
         self._schedule: Schedule | None = None
 
     def stop(self) -> None:
-        """Starts no further operation."""
+        """Stops starting new operations."""
         self._end = min(self._end, clock())
         if self._schedule is not None:
             self._schedule.stop(self._end)

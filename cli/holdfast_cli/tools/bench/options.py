@@ -92,7 +92,7 @@ _OPTIONS = (
 
 
 def bench_options(function: Function) -> Function:
-    """All options of the bench."""
+    """Adds all benchmark options to a command."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function

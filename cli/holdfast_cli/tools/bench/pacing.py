@@ -21,9 +21,9 @@ GRACE_S: Final = 0.02
 
 
 class Pace(NamedTuple):
-    """The due times of an open loop: equal intervals from `start` on.
+    """The due times of an open loop, at equal intervals from `start`.
 
-    phase: offset as a fraction of an interval. It interleaves the processes of a bench.
+    `phase` is an offset, as a fraction of an interval, that interleaves the processes of a benchmark.
     """
 
     start: float
@@ -31,11 +31,11 @@ class Pace(NamedTuple):
     phase: float = 0.0
 
     def due(self, number: int) -> float:
-        """The due time of an operation, numbered from 0."""
+        """Returns the due time of an operation, numbered from 0."""
         return self.start + (number + self.phase) / self.rate
 
     def due_before(self, end: float) -> int:
-        """The number of operations that are due before `end`."""
+        """Returns the number of operations that are due before `end`."""
         return max(math.ceil((end - self.start) * self.rate - self.phase), 0)
 
 
@@ -62,7 +62,7 @@ class Schedule:
     def __init__(
         self, pace: Pace, end: float, last: int | None, loop: Loop, clock: Callable[[], float]
     ) -> None:
-        """end: operations that are due later do not start. last: maximum number of operations, or None."""
+        """Schedules the operations that are due before `end`, but at most `last` unless that is None."""
         self._pace = pace
         self._end = end
         self._last = last
@@ -74,7 +74,7 @@ class Schedule:
         self._has_timer = False
 
     def overdue(self) -> DueOperation | None:
-        """Takes an operation whose due time has passed. None: there is none."""
+        """Claims an operation whose due time has passed, or returns None if there is none."""
         due, now = self._due, self._clock()
         if due > now or due >= self._end or now >= self._end + GRACE_S:
             return None
@@ -82,7 +82,7 @@ class Schedule:
         return DueOperation(due, due)
 
     def wait(self) -> asyncio.Future[DueOperation | None]:
-        """Takes the next operation when it is due. None: there are no more."""
+        """Returns a future for the next due operation, which resolves to None if there are no more."""
         operation = self._loop.create_future()
         now = self._clock()
         if self._due >= self._end or now >= self._end + GRACE_S:
@@ -105,7 +105,7 @@ class Schedule:
         self._release_callers()
 
     def count_not_begun(self) -> int:
-        """The number of operations that were due before the end and for which no caller was free."""
+        """Returns how many operations were due before the end but never got a free caller."""
         if self._end == float("inf"):
             return 0
         due = self._pace.due_before(self._end)

@@ -30,23 +30,24 @@ READY_MAX: Final = 100_000
 
 
 class Plan(NamedTuple):
-    """The plan of a whole bench, or of one of its processes.
+    """The plan of a whole benchmark, or of one of its processes.
 
     Attributes:
-        weights: kind of operation -> weight. Only weights above 0.
-        callers: maximum number of operations in flight.
-        rate: operations per second, due at equal intervals. None: each caller starts its next operation as
+        weights: The weight of each kind of operation. All weights are above 0.
+        callers: The maximum number of operations in flight.
+        rate: Operations per second, due at equal intervals. If None, each caller starts its next operation as
             soon as the last one is answered.
-        seconds: duration of the measurement. None: until `total`.
-        total: number of operations to measure. None: until `seconds`.
-        warmup_s: time for which the load runs before the measurement.
-        level: name of the read level. None: linearizable, or bounded if there is a bound_ms.
-        zipf: exponent of the keys' popularity. 0: all keys are equally popular.
-        fills: whether all keys are written before the load starts.
-        tls: as for `holdfast.connect`.
-        api_token, token_file: the token, or else the name of its file; empty: none.
-        share: number of this process, from 0 ...
-        shares: ... of this many.
+        seconds: The duration of the measurement, or None to run until `total` is reached.
+        total: The number of operations to measure, or None to run for `seconds`.
+        warmup_s: How long the load runs before the measurement.
+        level: The name of the read level. If None, reads are linearizable, or bounded if `bound_ms` is set.
+        zipf: The exponent of the keys' popularity, or 0 if all keys are equally popular.
+        fills: Whether all keys are written before the load starts.
+        tls: The `tls` argument of `holdfast.connect`.
+        api_token: The token, or an empty string.
+        token_file: The name of a file that holds the token instead, or an empty string.
+        share: The number of this process, counted from 0.
+        shares: The number of processes.
     """
 
     endpoints: str
@@ -75,7 +76,7 @@ class Plan(NamedTuple):
     shares: int = 1
 
     def split(self, shares: int) -> tuple[Plan, ...]:
-        """The plans of `shares` processes. There must be a caller and an operation for each."""
+        """Divides the plan among `shares` processes. There must be a caller and an operation for each."""
         return tuple(
             self._replace(
                 callers=_part(self.callers, share, shares),
@@ -88,23 +89,26 @@ class Plan(NamedTuple):
         )
 
     def key(self, place: int) -> bytes:
-        """Key number `place`, 0 <= place < keys."""
+        """Returns the key with this number, which must be less than `keys`."""
         return b"%b%012d" % (self.prefixes[place % len(self.prefixes)], place)
 
     def counter(self, place: int) -> bytes:
-        """The key to increment for this number. It is a separate key, because its value must be a number."""
+        """Returns the key to increment for this number.
+
+        It is a separate key, because its value must be a number.
+        """
         return b"%bn%012d" % (self.prefixes[place % len(self.prefixes)], place)
 
     def to_fill(self) -> Iterator[bytes]:
-        """The keys that this process writes before the load starts."""
+        """Returns the keys that this process writes before the load starts."""
         return map(self.key, range(self.share, self.keys, self.shares))
 
     def own_seed(self) -> str:
-        """The random seed of this process."""
+        """Returns the random seed of this process."""
         return f"{self.seed}/{self.share}"
 
     def operations(self, dice: random.Random) -> Iterator[tuple[str, bytes]]:
-        """An endless sequence of operations: kind and key."""
+        """Yields the kind and key of random operations, without end."""
         kinds, weights = tuple(self.weights), tuple(self.weights.values())
         draw, count = dice.random, self.keys
         place = Zipf(count, self.zipf, dice).place if self.zipf else None
@@ -118,12 +122,11 @@ class Plan(NamedTuple):
                     yield kind, self.key(at) if ready is None else ready[at]
 
     def to_json(self) -> str:
-        """The plan as JSON, for another process."""
+        """Serializes the plan for another process."""
         return json.dumps({**self._asdict(), "prefixes": [prefix.hex() for prefix in self.prefixes]})
 
     @classmethod
     def from_json(cls, text: str) -> Plan:
-        """Converts the result of `to_json` back."""
         fields = json.loads(text)
         fields["prefixes"] = tuple(bytes.fromhex(prefix) for prefix in fields["prefixes"])
         if isinstance(fields["tls"], list):

@@ -43,7 +43,7 @@ class Screen:
         self._say(f"writing keys: {written:,} of {self._plan.keys:,}")
 
     def begins(self) -> None:
-        """Shows that the load starts."""
+        """Announces the warm-up, if there is one."""
         if self._plan.warmup_s:
             self._say(f"warming up for {self._plan.warmup_s:g} s")
 
@@ -72,7 +72,7 @@ class Screen:
 
 
 def table_of(title: str, second: Counts, whole: Counts) -> Table:
-    """The last second, the maximum latency and the errors so far, for each kind of operation."""
+    """Builds the live table: each operation's last second, and its maximum latency and errors so far."""
     table = Table(title=title, title_justify="left", box=None, padding=(0, 2, 0, 0))
     for column in ("LAST SECOND", "OPS/S", "P50 MS", "P99 MS", "MAX MS SO FAR", "ERRORS SO FAR"):
         table.add_column(column, justify="left" if column == "LAST SECOND" else "right")

@@ -1,4 +1,4 @@
-"""The result of a bench as JSON and as tables: rates, latencies, errors, and which nodes answered reads.
+"""Formats a benchmark's rates, latencies, errors and reads by node, as JSON and as tables.
 
 Latencies only include answered operations. Failures are counted by operation, reason and outcome.
 """
@@ -22,33 +22,31 @@ COLUMNS = (
 
 
 class Table(NamedTuple):
-    """A table of the summary."""
-
     columns: tuple[str, ...]
     rows: list[tuple[object, ...]]
 
 
 def latency_fields(latencies: Latencies) -> dict[str, float | None]:
-    """The JSON fields of latencies: mean, percentiles and maximum, in ms."""
+    """Returns the mean, the percentiles and the maximum as JSON fields, in ms."""
     fields = {"mean_ms": _ms(latencies.mean())}
     fields |= {name: _ms(latencies.percentile(percent)) for name, percent in PERCENTILES}
     return {**fields, "max_ms": _ms(latencies.max_us if latencies.count else None)}
 
 
 def error_percent(counts: Counts) -> float:
-    """The percentage of started operations that failed."""
+    """Returns the percentage of started operations that failed."""
     errors = counts.error_count()
     return 100 * errors / max(errors + counts.all_latencies().count, 1)
 
 
 def missed_percent(counts: Counts) -> float:
-    """The percentage of due operations that failed or never started."""
+    """Returns the percentage of due operations that failed or never started."""
     missed = counts.error_count() + counts.not_begun
     return 100 * missed / max(missed + counts.all_latencies().count, 1)
 
 
 def summary_fields(timeline: Timeline) -> dict[str, Any]:
-    """The JSON fields of a bench. `operations` are those that were answered."""
+    """Returns the result of a benchmark as JSON fields. `operations` counts only answered operations."""
     counts = timeline.whole
     latencies = counts.all_latencies()
     return {
@@ -72,7 +70,7 @@ def summary_fields(timeline: Timeline) -> dict[str, Any]:
 
 
 def second_fields(number: int, counts: Counts) -> dict[str, Any]:
-    """The JSON fields of one second. The last one may be shorter."""
+    """Returns the JSON fields for one second. The last second of a run may be shorter."""
     latencies = counts.all_latencies()
     return {
         "second": number,
@@ -86,7 +84,7 @@ def second_fields(number: int, counts: Counts) -> dict[str, Any]:
 
 
 def setting_fields(plan: Plan, processes: int, loop: str) -> dict[str, Any]:
-    """The JSON fields of the settings, with which the bench can be repeated."""
+    """Returns the settings as JSON fields, so that the benchmark can be repeated."""
     level = plan.level or ("LINEARIZABLE" if plan.bound_ms is None else "BOUNDED")
     return {
         "weights": dict(plan.weights),
@@ -107,7 +105,7 @@ def setting_fields(plan: Plan, processes: int, loop: str) -> dict[str, Any]:
 
 
 def tables(counts: Counts) -> Iterator[Table]:
-    """The tables of the summary: operations, errors if any, and reads by node if any."""
+    """Yields the summary's tables: operations, and then errors and reads by node if there are any."""
     rows = [_row(counts, kind) for kind in kinds(counts)]
     if len(rows) != 1:
         fields = {
@@ -130,7 +128,7 @@ def tables(counts: Counts) -> Iterator[Table]:
 
 
 def remarks(plan: Plan, counts: Counts) -> Iterator[str]:
-    """Warnings about the statistics."""
+    """Yields warnings about reads that missed and operations that never started."""
     reads = sum(counts.served.values())
     if counts.found < reads:
         yield f"{reads - counts.found:,} of {reads:,} reads found no key"
@@ -143,7 +141,7 @@ def remarks(plan: Plan, counts: Counts) -> Iterator[str]:
 
 
 def second_text(number: int, counts: Counts) -> str:
-    """The statistics of one second on one line."""
+    """Formats the stats of one second on one line."""
     latencies = counts.all_latencies()
     rate = latencies.count / counts.seconds if counts.seconds else 0
     parts = [
@@ -156,19 +154,19 @@ def second_text(number: int, counts: Counts) -> str:
 
 
 def errors_text(counts: Counts) -> str:
-    """The errors by reason on one line."""
+    """Formats the error counts by reason on one line."""
     return "errors: " + (" ".join(f"{reason} {n:,}" for reason, n in counts.by_reason().items()) or "none")
 
 
 def ms_text(micros: float | None) -> str:
-    """A latency for a person, in ms."""
+    """Formats a latency in milliseconds, or as "-" if there is none."""
     if micros is None:
         return "-"
     return f"{micros / 1000:.2f}" if micros < 100_000 else f"{micros / 1000:,.0f}"
 
 
 def kinds(counts: Counts) -> Sequence[str]:
-    """The kinds of operations that were answered or failed, in the order of KINDS."""
+    """Returns the kinds of operations that were answered or failed, in the order of KINDS."""
     seen = {*counts.latencies, *(failed.operation for failed in counts.failed)}
     return [kind for kind in KINDS if kind in seen]
 

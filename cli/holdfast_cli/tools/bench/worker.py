@@ -37,7 +37,10 @@ def _send_second(counts: Counts) -> None:
 
 
 def _command() -> bytes:
-    """The next line of stdin. At exit, a thread that waits for it must not hold the lock of a buffer."""
+    """Reads the next line of stdin, unbuffered.
+
+    A thread that is still waiting here at exit must not hold a buffer's lock.
+    """
     with open(0, "rb", buffering=0, closefd=False) as stdin:
         return stdin.readline()
 
@@ -63,7 +66,7 @@ async def _run(generator: Generator, plan: Plan) -> None:
     started = asyncio.Event()
 
     async def follow_commands() -> None:
-        if await in_new_thread(_command) == b"go\n":  # the loops of Windows cannot wait for stdin
+        if await in_new_thread(_command) == b"go\n":  # Windows event loops cannot wait for stdin
             started.set()
             await in_new_thread(_command)
         generator.stop()

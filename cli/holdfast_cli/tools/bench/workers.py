@@ -18,7 +18,7 @@ from holdfast_cli.tools.bench.counts import Counts
 from holdfast_cli.tools.bench.plan import Plan
 from holdfast_cli.tools.bench.timeline import Timeline
 
-# The counts of a second: at most a few thousand buckets.
+# A line holds the counts of one second, which have at most a few thousand buckets.
 LINE_BYTES_MAX: Final = 1 << 22
 END_S: Final = 5.0
 COMMAND: Final = (sys.executable, "-P", "-m", "holdfast_cli.tools.bench.worker")
@@ -26,7 +26,7 @@ OWN_GROUP: Final[int] = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # Wi
 
 
 class Workers:
-    """One process for each plan. Call `prepare`, then `measure`, and always `close`.
+    """Runs one process for each plan. Call `prepare`, then `measure`, and always `close`.
 
     Attributes:
         loop: the event loop that the processes use, known after `measure`.
@@ -39,7 +39,10 @@ class Workers:
         self._processes: list[asyncio.subprocess.Process] = []
 
     async def prepare(self, filled: Callable[[int], None]) -> None:
-        """Waits until all keys are written. `filled` receives their number. Raises CommandError."""
+        """Starts the processes and waits until all keys are written, or raises CommandError.
+
+        `filled` receives the number of keys written so far.
+        """
         for plan in self._plans:
             process = await asyncio.create_subprocess_exec(
                 *COMMAND, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
@@ -85,14 +88,14 @@ class Workers:
             self._send(process, "stop")
 
     async def close(self) -> None:
-        """Waits for the processes to end, and kills those that do not."""
+        """Waits for the processes to exit, and kills any that take too long."""
         for process in self._processes:
             assert process.stdin is not None
             process.stdin.close()
         await asyncio.gather(*map(_ended, self._processes))
 
     async def _read_all(self, read: Callable[[int], Any]) -> None:
-        """Reads from all processes at the same time. The first failure ends it."""
+        """Reads from all processes concurrently, and stops at the first failure."""
         failed: CommandError | None = None
         try:
             async with asyncio.TaskGroup() as tasks:

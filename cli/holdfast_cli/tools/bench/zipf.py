@@ -27,7 +27,7 @@ class Zipf:
         self._stride = stride_of(n)
 
     def place(self) -> int:
-        """Draws a number."""
+        """Draws a number from 0 to n - 1, with the popular ones scattered over the range."""
         return self.rank() * self._stride % self._n
 
     def rank(self) -> int:
@@ -43,7 +43,7 @@ class Zipf:
         return math.exp(-self._exponent * math.log(x))
 
     def _area(self, x: float) -> float:
-        """The area under the curve 1 / x**exponent, from 1 to x."""
+        """Returns the area under the curve 1 / x**exponent, from 1 to x."""
         log = math.log(x)
         power = (1 - self._exponent) * log
         return log * (math.expm1(power) / power if abs(power) > 1e-8 else 1 + power / 2)
@@ -59,7 +59,10 @@ class Zipf:
 
 
 def stride_of(n: int) -> int:
-    """A step that visits each of n numbers once, and is large (the golden section) to scatter neighbours."""
+    """Returns a step that visits each of n numbers once.
+
+    The step is near the golden section of n, which scatters neighbours.
+    """
     stride = max(round(n * 0.618_033_988_7), 1)
     while math.gcd(stride, n) > 1:
         stride += 1

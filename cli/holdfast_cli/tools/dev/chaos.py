@@ -31,13 +31,16 @@ if TYPE_CHECKING:
 
 KINDS: Final = (*fault_schedule.KILLS, *fault_schedule.PAUSES, fault_schedule.RESHAPE)
 TIMES: Final = fault_schedule.Times(length=60.0, interval=1.5, lead=0.5, tail=0.0)
-"""Of one round. Faults begin early and follow closely, because many test suites take only seconds."""
+"""The timing of one round of faults.
+
+They begin early and follow closely, because many test suites take only seconds.
+"""
 HOLD_S: Final = 0.05
-"""Enough for a node to pass a write on, and far less than an election timeout."""
+"""A pause long enough for a node to pass a write on, and far shorter than an election timeout."""
 SHARDS_MAX: Final = 8
 """With this many shards, a merge is tried before a split."""
 FIRST_SPLIT: Final = b"m"
-"""Where a shard is split that has too few keys to have a middle."""
+"""The split key for a shard that has too few keys to have a middle."""
 _ENDED: Final = (pb.Plan.PHASE_DONE, pb.Plan.PHASE_CANCELLED)
 
 
@@ -45,7 +48,7 @@ _ENDED: Final = (pb.Plan.PHASE_DONE, pb.Plan.PHASE_CANCELLED)
 class Fault:
     """One fault that has begun. It ends when the whole cluster serves again.
 
-    wall: its time since 1970; begin_s, end_s: since the start of the faults.
+    `wall` is its start in seconds since 1970. `begin_s` and `end_s` count from the start of fault injection.
     """
 
     what: str
@@ -63,14 +66,14 @@ class Chaos:
     """Injects the faults of a seed into a dev cluster, and remembers them."""
 
     def __init__(self, seed: int, healed: Callable[[Fault], None]) -> None:
-        """healed: is told of each fault when it ends."""
+        """Prepares the faults for `seed`. `healed` is called with each fault when it ends."""
         self.seed = seed
         self.faults: list[Fault] = []
         self._healed = healed
         self._began = 0.0
 
     async def run(self, processes: Supervisor, admin: Connection) -> None:
-        """Runs until it is cancelled, and leaves no node paused."""
+        """Injects faults until it is cancelled, and leaves no node paused."""
         self._began = time.monotonic()
         rng = random.Random(self.seed)
         while True:
@@ -79,11 +82,11 @@ class Chaos:
                 await asyncio.sleep(max(TIMES.lead, planned.begin_s - previous_end_s))
                 previous_end_s = planned.end_s
                 await processes.until_it_serves()
-                with contextlib.suppress(HoldfastError):  # as in an election: this fault is left out
+                with contextlib.suppress(HoldfastError):  # for example during an election; skip this fault
                     await self._inject(planned, processes, admin)
 
     def summary(self) -> str:
-        """What was done and when, and how to repeat it."""
+        """Returns a report of which faults were injected when, and how to repeat them."""
         if not self.faults:
             return (
                 "chaos: the command ended before the first fault, so nothing was tested against one."
@@ -159,7 +162,10 @@ async def _pause_in_the_middle_of_calls(processes: Supervisor, node: int) -> Non
 
 
 def _choose_node(name: str, rng: random.Random, nodes: Sequence[int], shards: Sequence[Shard]) -> int:
-    """The victim of the fault with this name. As in the harness, the leader is the node with most shards."""
+    """Chooses the victim of a fault.
+
+    As in the harness, "the leader" is the node that leads the most shards.
+    """
     leaders = [shard.leader for shard in shards]
     leader = max(nodes, key=leaders.count)
     if name.endswith("-leader"):
@@ -170,7 +176,7 @@ def _choose_node(name: str, rng: random.Random, nodes: Sequence[int], shards: Se
 def _reshapings(
     rng: random.Random, shards: Sequence[Shard]
 ) -> list[pb.SplitShardRequest | pb.MergeShardsRequest]:
-    """The splits and merges to try, in order."""
+    """Returns the splits and merges to try, in order."""
     splits = [pb.SplitShardRequest(group=shard.group, middle=True) for shard in shards]
     merges = [
         pb.MergeShardsRequest(group=left.group, other=right.group)

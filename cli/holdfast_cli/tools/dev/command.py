@@ -57,7 +57,6 @@ $ holdfast dev --split-at device/5 --split-at user/ --data ./cut
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "dev", EXAMPLES)(dev)
 
 
@@ -246,7 +245,11 @@ def _write_files(folder: Path, shape: Shape) -> None:
 
 
 def _plan_chaos(seed: int | None, *, is_live: bool) -> dev_chaos.Chaos:
-    """is_live: print each fault when it has ended. A command's output is not interrupted like that."""
+    """Creates the fault injector and prints its seed.
+
+    With `is_live`, each fault is printed when it ends. That is off when a command runs, so as not to
+    interrupt its output.
+    """
     seed = secrets.randbelow(1_000_000) if seed is None else seed
     note(f"chaos: seed {seed}")
     return dev_chaos.Chaos(seed, lambda fault: note(f"chaos: {fault}") if is_live else None)

@@ -32,7 +32,10 @@ ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only with --all-interfaces
 HTTP_OFFSET = 100
 PEER_OFFSET = 10_000  # as in holdfast_node.config
 BROKER_OFFSET = 483
-"""Makes 7883 of the default port, beside a broker that the machine may have at 1883."""
+"""The broker's offset from the base port.
+
+The default gives 7883, which avoids any broker that the machine has at 1883.
+"""
 NODES_MAX = 9
 SHARDS_MAX = 256
 # `even_splits` spreads keys that start with these characters evenly.
@@ -44,7 +47,10 @@ REMOVED_FILE = "data/removed"  # as in holdfast_node.node.data_directory
 
 
 class Shape(NamedTuple):
-    """The shape of a dev cluster. made: its nodes have their data directories."""
+    """The nodes, shards and ports of a dev cluster.
+
+    `made` is True once the nodes have their data directories.
+    """
 
     cluster_id: str
     nodes: int
@@ -53,20 +59,20 @@ class Shape(NamedTuple):
     made: bool
     secure: bool = False  # with TLS and access control
     removed: frozenset[int] = frozenset()  # nodes that have left the cluster: see REMOVED_FILE
-    listen: str = HOST  # of the nodes' gRPC ports, for this start only
-    later_base_port: int = 0  # if `base_port` is for this start only
+    listen: str = HOST  # the host that the gRPC ports bind to, for this start only
+    later_base_port: int = 0  # the port to store, if `base_port` is for this start only
 
     def node_ids(self) -> list[int]:
-        """The nodes that are started, from 1."""
+        """Returns the ids of the nodes that have not been removed."""
         return [node for node in range(1, self.nodes + 1) if node not in self.removed]
 
     @property
     def first(self) -> int:
-        """The node that is asked if any would do."""
+        """The node to call when any node would do."""
         return self.node_ids()[0]
 
     def address(self, node: int) -> str:
-        """The gRPC address of a node."""
+        """Returns the gRPC address of a node."""
         return f"{HOST}:{self.base_port + node - 1}"
 
     @property
@@ -75,16 +81,19 @@ class Shape(NamedTuple):
         return ",".join(map(self.address, self.node_ids()))
 
     def http(self, node: int) -> str:
-        """The HTTP address of a node: /metrics, /healthz, /readyz."""
+        """Returns the address at which a node serves /metrics, /healthz and /readyz."""
         return f"{HOST}:{self.base_port + HTTP_OFFSET + node - 1}"
 
     def peer(self, node: int) -> str:
-        """The address at which a node listens for the other nodes."""
+        """Returns the address at which a node listens for the other nodes."""
         return f"{HOST}:{self.base_port + PEER_OFFSET + node - 1}"
 
 
 class RequestedShape(NamedTuple):
-    """The shape that the command line asks for. None: as at the first start, or the default."""
+    """The shape that the command line asks for.
+
+    A field that is None takes the stored value, or else the default.
+    """
 
     nodes: int | None = None
     shards: int | None = None
@@ -94,14 +103,17 @@ class RequestedShape(NamedTuple):
 
 
 def even_splits(shards: int) -> tuple[bytes, ...]:
-    """The `shards` - 1 keys that split names of digits and small letters into equal parts."""
+    """Returns the `shards` - 1 keys that divide names of digits and lowercase letters evenly."""
     width = len(ALPHABET)
     places = (i * width * width // shards for i in range(1, shards))
     return tuple((ALPHABET[p // width] + ALPHABET[p % width]).rstrip("0").encode() or b"0" for p in places)
 
 
 def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
-    """The stored shape, or at the first start a new one. Raises CommandError if `requested` differs."""
+    """Returns the stored shape, or a new one at the first start.
+
+    Raises CommandError if `requested` contradicts the stored shape.
+    """
     splits = _requested_splits(requested)
     stored = _read(folder)
     if stored is None:
@@ -130,7 +142,7 @@ def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
 
 
 def is_removed(folder: Path, node: int) -> bool:
-    """Whether the node has learned that it was removed from the cluster."""
+    """Returns whether the node has learned that it was removed from the cluster."""
     return (node_home(folder, node) / REMOVED_FILE).exists()
 
 
@@ -204,17 +216,16 @@ def _write_file(file: Path, text: str) -> None:
 
 
 def node_home(folder: Path, node: int) -> Path:
-    """The directory of a node."""
     return folder / f"node-{node}"
 
 
 def certs_home(folder: Path) -> Path:
-    """The directory of the CA of a secure cluster."""
+    """Returns the directory that holds a secure cluster's CA and certificates."""
     return folder.absolute() / "certs"
 
 
 def config_text(shape: Shape, node: int, data: Path) -> str:
-    """The node's configuration as TOML."""
+    """Returns the node's configuration as TOML."""
     lines = [
         "# Written by `holdfast dev` at every start: changes are lost. Settings: docs/reference/config.md",
         f"cluster_id = {_quoted(shape.cluster_id)}",
@@ -250,7 +261,7 @@ def _quoted(text: str) -> str:
 
 
 def ports_in_use(shape: Shape) -> list[str]:
-    """The addresses of the cluster on which another process listens, each with its purpose."""
+    """Returns the cluster's addresses on which another process listens, each with its purpose."""
     found = []
     for node in shape.node_ids():
         ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
@@ -261,12 +272,12 @@ def ports_in_use(shape: Shape) -> list[str]:
 
 
 def _is_in_use(port: int) -> bool:
-    from holdfast_raft.platform import operating_system  # here, because help pages load this module
+    from holdfast_raft.platform import operating_system  # imported late: help pages load this module
 
     # macOS lets a server listen on 127.0.0.1 beside one on all interfaces, and takes that one's clients.
     for host in (HOST, ALL_INTERFACES) if operating_system.IS_MACOS else (HOST,):
         with socket.socket() as probe:
-            # As the servers do: a port with connections in TIME_WAIT is free.
+            # The servers set this too, so a port with connections in TIME_WAIT counts as free.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((host, port))

@@ -16,7 +16,7 @@ HOST: Final = "127.0.0.1"
 START_S: Final = 30.0
 _OFTEN_NOT_ON_PATH: Final = "/usr/local/sbin:/usr/sbin:/opt/homebrew/sbin"
 PROGRAM: Final = shutil.which("mosquitto") or shutil.which("mosquitto", path=_OFTEN_NOT_ON_PATH)
-"""None: it is not installed."""
+"""The path of the Mosquitto executable, or None if it is not installed."""
 MISSING: Final = "Mosquitto is not on the PATH: run `apt-get install mosquitto` or `brew install mosquitto`"
 OPEN: Final = """
 listener {port} {host}
@@ -30,16 +30,20 @@ log_dest topic
 persistence true
 persistence_location {folder}/
 """
-"""Lets everybody use every topic. Sessions outlast `stop`, but not `stop(kill=True)`."""
+"""A configuration that lets anyone use any topic. Sessions survive `stop`, but not `stop(kill=True)`."""
 _BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
-"""Makes the kernel end the broker when the thread that has started it ends, even by a kill."""
+"""A command prefix that makes the kernel kill the broker when the thread that started it ends."""
 
 
 class Mosquitto:
     """A broker that keeps its port and its files from one start to the next. `with` starts and stops it."""
 
     def __init__(self, folder: Path, config: str = OPEN, *, port: int = 0) -> None:
-        """config: its file, with the placeholders of OPEN. port: 0 for any. Raises OSError."""
+        """Chooses the port and writes the configuration file, or raises OSError.
+
+        `config` is the file's text, with the same placeholders as OPEN. If `port` is 0, any free port is
+        used.
+        """
         with socket.create_server((HOST, port)) as free:
             self.port: int = free.getsockname()[1]
         self.url = f"mqtt://{HOST}:{self.port}"
@@ -47,17 +51,18 @@ class Mosquitto:
         self._file = folder / "mosquitto.conf"
         self._process: subprocess.Popen[bytes] | None = None
         folder.mkdir(parents=True, exist_ok=True)
-        # Started by root, it would become a user who cannot read the folder. It ignores `user` otherwise.
+        # If started by root, Mosquitto would switch to a user who cannot read the folder. Otherwise it
+        # ignores `user`.
         self._file.write_text("user root\n" + config.format(port=self.port, host=HOST, folder=folder))
 
     def start(self) -> None:
-        """Returns when it accepts connections. Raises RuntimeError."""
+        """Starts the broker and waits until it accepts connections, or raises RuntimeError."""
         if PROGRAM is None:
             raise RuntimeError(MISSING)
         operating_system.allow_many_files()
         with self.log.open("ab") as log:
             command = [*_BOUND, PROGRAM, "-c", str(self._file)]
-            # In its own session, Ctrl-C does not end it before the bridge.
+            # A separate session keeps Ctrl-C from stopping the broker before the bridge.
             self._process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)  # noqa: S603 - no input
         deadline = time.monotonic() + START_S
         while self._process.poll() is None and time.monotonic() < deadline:
@@ -70,7 +75,7 @@ class Mosquitto:
         raise RuntimeError(f"Mosquitto has not started: {self.log.read_text()[-1000:]}")
 
     def stop(self, *, kill: bool = False) -> None:
-        """Returns when it has ended."""
+        """Stops the broker and waits for it to exit."""
         if self._process is not None:
             (self._process.kill if kill else self._process.terminate)()
             self._process.wait()

@@ -55,7 +55,10 @@ def _invalid(value: str, cause: str) -> click.UsageError:
 
 
 async def create_missing(folder: Path, shape: Shape, requests: Sequence[CreateNamespaceRequest]) -> None:
-    """Returns when every node can serve all these namespaces. Raises CommandError, HoldfastError."""
+    """Creates the missing namespaces, and waits until every node can serve them.
+
+    Raises CommandError or HoldfastError on failure.
+    """
     if not requests:
         return
     async with as_administrator(folder, shape, shape.first) as admin:
@@ -104,7 +107,10 @@ def _guarantees(namespace: Namespace) -> set[str]:
 
 
 async def _wait_for_leaders(admin: Connection, node: int, names: set[str]) -> None:
-    """Nodes learn of a new namespace a moment after its creation, and a client may call any of them."""
+    """Waits until this node knows the namespaces and the leaders of their shards.
+
+    Nodes learn of a new namespace a moment after its creation, and a client may call any of them.
+    """
     waiting = names
     try:
         async with asyncio.timeout(TIMEOUT_S):

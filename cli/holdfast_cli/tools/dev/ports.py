@@ -1,4 +1,4 @@
-"""Free ports for a dev cluster that lives as long as one command, beside other such clusters."""
+"""Finds free ports for a throwaway dev cluster, which may run beside other such clusters."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from holdfast_cli.commands import CommandError
 from holdfast_cli.tools.dev import layout as dev_layout
 
 BASE_PORTS: Final = tuple(17_000 + 600 * block + 10 * place for block in range(8) for place in range(10))
-"""Clusters at these ports do not overlap. All their ports are below 32 768, where the ports of outgoing
-connections begin."""
+"""Base ports whose clusters do not overlap.
+
+All their ports are below 32768, where the ephemeral ports begin.
+"""
 
 
 @contextmanager

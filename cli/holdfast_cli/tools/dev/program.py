@@ -26,15 +26,16 @@ CANNOT_RUN, NOT_FOUND = 126, 127  # a shell's exit statuses
 
 
 class Program:
-    """One run of the command.
+    """One run of the user's command.
 
     Attributes:
-        status: as a shell gives it, so 128 + N after signal N. None: it has not ended.
-        died_of_ctrl_c: SIGINT has ended it.
+        status: The exit status as a shell reports it (128 + N after signal N), or None until the command
+            ends.
+        died_of_ctrl_c: Whether SIGINT ended the command.
     """
 
     def __init__(self, words: Sequence[str]) -> None:
-        """Raises CommandError if there is no such program."""
+        """Checks that the program exists, and raises CommandError if it does not."""
         if shutil.which(words[0], os.F_OK) is None:
             advice = "check its name and PATH. For a shell command line, write -- sh -c 'LINE'"
             raise CommandError(f"there is no program {words[0]!r} to run: {advice}", NOT_FOUND)
@@ -49,7 +50,10 @@ class Program:
         return bool(self._group) and self.status is None
 
     async def run(self, environment: Mapping[str, str]) -> None:
-        """Returns when it has ended. If cancelled, it kills the command. Raises CommandError."""
+        """Runs the command to its end, or kills it if the task is cancelled.
+
+        Raises CommandError if the command cannot start.
+        """
         loop, changed = asyncio.get_running_loop(), asyncio.Event()
         loop.add_signal_handler(signal.SIGCHLD, changed.set)
         self._start(environment)
@@ -70,11 +74,11 @@ class Program:
                 self._finish(os.waitpid(self._group, 0)[1])  # noqa: ASYNC222 - it is about to end
 
     def pass_on(self, number: int) -> None:
-        """Gives the command a signal that this process has received."""
+        """Forwards a signal that this process has received to the command."""
         self._send(number)
         self._send(signal.SIGCONT)
         if number in (signal.SIGTERM, signal.SIGHUP):
-            self._status_if_cancelled = 128 + number  # even if it ends in good order, its work is not done
+            self._status_if_cancelled = 128 + number  # even if it exits cleanly, its work is not done
             asyncio.get_running_loop().call_later(GRACE_S, self._send, signal.SIGKILL)
 
     def _start(self, environment: Mapping[str, str]) -> None:
@@ -106,7 +110,10 @@ class Program:
             asyncio.get_running_loop().add_signal_handler(number, self._send, number)
 
     def _follow_stop(self, number: int) -> None:
-        """Gives the terminal to a command that asks for it. If it cannot, or after Ctrl-Z, stops too."""
+        """Handles a stopped command by giving it the terminal that it needs.
+
+        If that is not possible, or after Ctrl-Z, this process stops too.
+        """
         if number == signal.SIGSTOP:  # the sender of that signal will also continue it
             return
         if number == signal.SIGTSTP or not _move_terminal(os.getpgrp(), self._group):
@@ -118,7 +125,10 @@ class Program:
 
 
 def _move_terminal(owner: int, to: int) -> bool:
-    """Moves the terminal between two process groups. False: there is none, or `owner` does not have it."""
+    """Moves the terminal between two process groups.
+
+    Returns False if there is no terminal, or if `owner` does not have it.
+    """
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])  # or a background process is stopped
     try:
         with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123

@@ -1,4 +1,4 @@
-"""What happens beside the nodes of a dev cluster: its worker, a fleet, faults and the user's command."""
+"""Runs what accompanies the nodes of a dev cluster: the worker, a fleet, faults and the command."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ TIMEOUT_S: Final = 15.0
 
 @dataclass
 class Run:
-    """One start of a dev cluster whose files are written.
+    """One run of a dev cluster whose files have been written.
 
     Attributes:
-        is_throwaway: the folder is removed afterwards.
-        devices: how many to simulate.
-        program: the cluster ends with it. None: it ends with a signal.
-        namespace_requests: the namespaces to create before anything else uses the cluster.
-        probe_port: the value of --ready-port.
-        ending_signal: the signal that has stopped the cluster; 0: none.
+        is_throwaway: Whether the folder is removed afterwards.
+        devices: The number of devices to simulate.
+        program: The command whose exit stops the cluster, or None to run until a signal arrives.
+        namespace_requests: The namespaces to create before anything else uses the cluster.
+        probe_port: The value of --ready-port.
+        ending_signal: The signal that stopped the cluster, or 0 if none did.
     """
 
     folder: Path
@@ -54,7 +54,10 @@ class Run:
     ending_signal: int = 0
 
     async def until_its_end(self) -> None:
-        """Returns when all processes have ended. Raises CommandError, HoldfastError."""
+        """Runs the cluster until all its processes have exited.
+
+        Raises CommandError or HoldfastError on failure.
+        """
         processes = supervisor.Supervisor(self.folder, self.shape, note, is_throwaway=self.is_throwaway)
         with signals.handled_by(lambda number: self._take_signal(number, processes)):
             await processes.run(lambda: self._beside(processes))
@@ -73,7 +76,7 @@ class Run:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(dev_worker.tell_folder(self.folder, self.shape))
             tasks.create_task(self._run_worker(processes))
-            await asyncio.sleep(0)  # commands can ask for the folder from the welcome on
+            await asyncio.sleep(0)  # so that `tell_folder` listens before the welcome is printed
             if self.is_json:
                 welcome.print_json(self.shape, secrets)
             elif not self.program:
@@ -101,7 +104,10 @@ class Run:
         return {"tls_ca": str(self._ca), "token": await dev_security.enable_rights(self.folder, self.shape)}
 
     async def _token(self, first: str | None) -> str:
-        """The token for the faults and the command. first: the one that only the first start gets."""
+        """Returns a token for the faults and the command, or an empty string if none is needed.
+
+        `first` is the administrator's initial token, which only the first start has.
+        """
         if self.shape.secure and (self.chaos or self.program):
             return first or await dev_security.new_token(self.folder, self.shape, "a run of holdfast dev")
         return ""
@@ -124,7 +130,10 @@ class Run:
             await chaos.run(processes, admin)
 
     async def _prepare_fleet(self) -> bool:
-        """Makes the namespace and the bridge, which the command may need. True: devices can start."""
+        """Creates the fleet's namespace and the bridge, which the command may need.
+
+        Returns whether the simulated devices should start.
+        """
         namespace = simulate.NAMESPACE
         try:
             if self.broker or self.devices:

@@ -26,7 +26,7 @@ ATTEMPTS = 20
 
 
 def make_certificates(folder: Path) -> None:
-    """Unless an earlier start has made them."""
+    """Creates the CA and the node certificate, unless an earlier start has done so."""
     authority = Authority(certs_home(folder))
     if not (authority.folder / "node.crt").exists():
         authority.create(VALID_FOR)
@@ -34,7 +34,7 @@ def make_certificates(folder: Path) -> None:
 
 
 async def enable_rights(folder: Path, shape: Shape) -> str | None:
-    """Returns the administrator's token; None if access control was on. Raises HoldfastError."""
+    """Turns access control on and returns the administrator's token, or None if it was already on."""
     attempts = ATTEMPTS
     tls = Tls(certs_home(folder) / "ca.crt")
     async with Connection.to(shape.address(shape.first), TIMEOUT_S, tls) as admin:
@@ -50,7 +50,7 @@ async def enable_rights(folder: Path, shape: Shape) -> str | None:
 
 
 async def token_for_worker(folder: Path, shape: Shape) -> str | None:
-    """A new token of the administrator. None: there has never been a job."""
+    """Creates an administrator token for the worker, or returns None if there has never been a job."""
     async with as_administrator(folder, shape, shape.first) as admin:
         namespaces = (await admin.list_namespaces(ListNamespacesRequest())).namespaces
     if all(each.name != JOBS_NAMESPACE for each in namespaces):
@@ -59,7 +59,7 @@ async def token_for_worker(folder: Path, shape: Shape) -> str | None:
 
 
 async def new_token(folder: Path, shape: Shape, description: str) -> str:
-    """A new token of the administrator. Raises HoldfastError."""
+    """Creates an administrator token, or raises HoldfastError."""
     async with as_administrator(folder, shape, shape.first) as admin:
         return (await admin.create_token(CreateTokenRequest(user="admin", description=description))).secret
 

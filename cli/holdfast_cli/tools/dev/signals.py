@@ -10,14 +10,14 @@ from contextlib import contextmanager
 
 
 def _stop_signals() -> list[signal.Signals]:
-    """Under nohup, SIGHUP is not among them."""
+    """Returns the signals that stop the cluster. SIGHUP is left out under nohup."""
     survives_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, *([] if survives_hangup else [signal.SIGHUP])]
 
 
 @contextmanager
 def raising_exit() -> Iterator[None]:
-    """For the time before the nodes start: a signal raises SystemExit, so that `with` blocks end in order."""
+    """Turns stop signals into SystemExit, so that `with` blocks clean up before the nodes start."""
     before = {
         number: signal.signal(number, lambda received, _frame: sys.exit(128 + received))
         for number in _stop_signals()
@@ -31,7 +31,10 @@ def raising_exit() -> Iterator[None]:
 
 @contextmanager
 def handled_by(take: Callable[[int], None]) -> Iterator[None]:
-    """For the time in which the nodes run. Afterwards only the cleanup is left, so signals are ignored."""
+    """Passes stop signals to `take` while the nodes run.
+
+    Afterwards they are ignored, because only the cleanup is left.
+    """
     loop, numbers = asyncio.get_running_loop(), _stop_signals()
     for number in numbers:
         loop.add_signal_handler(number, take, number)

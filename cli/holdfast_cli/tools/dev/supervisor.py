@@ -47,7 +47,7 @@ WORKER = 0  # in place of the id of a node
 PAUSE_LAST_S = 10.0
 LOG_LINES_SHOWN = 15
 _OF_OTHER_CLUSTERS = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
-# Settings of a node that is configured by variables. They would lead a dev node to its files or its cluster.
+# These variables configure some other node. They would point a dev node at that node's files or cluster.
 _OF_OTHER_NODES = re.compile(
     "HOLDFAST_(CLUSTER_ID|NODE|SEEDS|JOIN|RESTORE|DATA_DIR|PROCESSES|ADVERTISE|(HTTP_)?ADDRESS|[A-Z]+_PORT"
     "|AUDIT_FILE|TLS_.*)"
@@ -55,7 +55,7 @@ _OF_OTHER_NODES = re.compile(
 
 
 def own_environment() -> dict[str, str]:
-    """This process's variables, without those that name another cluster or its credentials."""
+    """Returns the environment without the variables that name another cluster or its credentials."""
     return {name: value for name, value in os.environ.items() if name not in _OF_OTHER_CLUSTERS}
 
 
@@ -65,7 +65,11 @@ class Supervisor:
     def __init__(
         self, folder: Path, shape: Shape, report: Callable[[str], None], *, is_throwaway: bool = False
     ) -> None:
-        """is_throwaway: the data is not kept, so the processes are killed at the end without a shutdown."""
+        """Prepares the supervisor.
+
+        If `is_throwaway` is set, the data is not kept, so the processes are killed at the end without a clean
+        shutdown.
+        """
         self.node_ids = shape.node_ids()
         self._is_throwaway = is_throwaway
         self._tasks = asyncio.TaskGroup()
@@ -164,7 +168,10 @@ class Supervisor:
         await children.keep_running(lambda: self._spawn(node), died, self._stopping, PAUSE_LAST_S)
 
     async def _report_removals(self) -> None:
-        """A removed node closes its ports but does not exit, so only its data directory shows the removal."""
+        """Reports nodes that are removed from the cluster.
+
+        A removed node closes its ports but does not exit, so only its data directory shows the removal.
+        """
         members = set(self.node_ids)
         while members:
             await asyncio.sleep(REMOVAL_EVERY_S)
@@ -263,7 +270,10 @@ class Supervisor:
 
 
 def lacks_leader(shard: Shard, node: int) -> bool:
-    """Whether this node's map shows that the shard has no leader. Only a node with a replica can tell."""
+    """Returns whether this node's map shows the shard without a leader.
+
+    Only a node with a replica can tell.
+    """
     return not shard.leader and any(replica.node == node for replica in shard.replicas)
 
 
@@ -278,7 +288,7 @@ def _end_text(status: int | None) -> str:
 
 
 async def readiness_problem(http: str, tls: ssl.SSLContext | None = None) -> str:
-    """Why the node with this HTTP address is not ready, as its /readyz reports. Empty: it is ready."""
+    """Probes a node's /readyz, and returns why it is not ready, or an empty string if it is."""
     host, _, port = http.rpartition(":")
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):

@@ -1,4 +1,4 @@
-"""What `holdfast dev` prints when its cluster is ready."""
+"""Prints the welcome message of `holdfast dev` when its cluster is ready."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from holdfast_cli.tools.dev.layout import Shape
 
 
 def print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
-    """One line for programs. secrets: `tls_ca` and `token` of a secure cluster."""
+    """Prints the cluster's addresses as one line of JSON.
+
+    `secrets` holds the `tls_ca` and `token` of a secure cluster.
+    """
     nodes = [{"id": n, "address": shape.address(n), "http": shape.http(n)} for n in shape.node_ids()]
     facts = {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1}
     print_json_line({**facts, "console": _console(shape), **secrets})
@@ -36,7 +39,7 @@ def _print_nodes(folder: Path, shape: Shape) -> None:
 
 
 def print_text(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> None:
-    """The addresses, and some commands to try."""
+    """Prints the cluster's addresses and some commands to try."""
     # With --all-interfaces, the reader is usually outside a container that publishes only the first port.
     is_local = shape.listen == dev_layout.HOST
     click.echo(f"cluster {shape.cluster_id} is ready")

@@ -45,7 +45,10 @@ _HEADER: Final = (
     "# The destinations of jobs. Changes take effect immediately. See docs/operations/workers.md\n"
 )
 BRIDGE_JOB: Final = "dev-mqtt"
-"""Not the default of `holdfast mqtt create`, so that a user's own bridge is left alone."""
+"""The name of the bridge job.
+
+It differs from the default of `holdfast mqtt create`, so that a user's own bridge is left alone.
+"""
 START_S: Final = 60.0
 
 
@@ -54,7 +57,7 @@ def _socket_name(port: int | str) -> str:
 
 
 async def tell_folder(folder: Path, shape: Shape) -> None:
-    """Answers `folder_of` until it is cancelled."""
+    """Serves the cluster's directory to `folder_of` on Unix sockets, until it is cancelled."""
 
     def answer(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(os.fsencode(folder.absolute()))
@@ -70,7 +73,7 @@ async def tell_folder(folder: Path, shape: Shape) -> None:
 
 
 def folder_of(addresses: Iterable[str]) -> Path | None:
-    """The directory of this user's `holdfast dev`, if one of these addresses is of its nodes."""
+    """Returns the directory of this user's `holdfast dev` at one of these addresses, or None."""
     for host, _, port in (address.rpartition(":") for address in addresses):
         if operating_system.NAME == "win32" or host not in {HOST, "localhost"}:
             continue
@@ -84,7 +87,10 @@ def folder_of(addresses: Iterable[str]) -> Path | None:
 
 
 def add_destination(folder: Path, key: str, address: str) -> str:
-    """Returns the name that it has in the worker's file. key: as in GIVEN_AS. Raises CommandError."""
+    """Adds a destination to the worker's file unless it is there already, and returns its name.
+
+    `key` is the setting that holds the address, as listed in GIVEN_AS. Raises CommandError on failure.
+    """
     file = folder / CONFIG_FILE
     try:
         destination = Config(flags=[("new", {key: address})]).bindings["new"].destination
@@ -109,14 +115,17 @@ def add_destination(folder: Path, key: str, address: str) -> str:
 
 
 def write_config(folder: Path) -> None:
-    """Unless it exists. A full disk does not keep the cluster from starting."""
+    """Creates the worker's file if it is missing.
+
+    Errors are ignored, so that a full disk does not keep the cluster from starting.
+    """
     if not (folder / CONFIG_FILE).exists():
         with contextlib.suppress(OSError):
             safe_files.replace_file(folder / CONFIG_FILE, _HEADER.encode())
 
 
 def arguments(folder: Path, shape: Shape) -> list[str]:
-    """Of the command line that starts the worker."""
+    """Returns the command-line arguments that start the worker."""
     words = ["worker", "--config", str(folder / CONFIG_FILE)]
     words += ["--endpoints", shape.endpoints]
     if shape.secure:
@@ -125,17 +134,20 @@ def arguments(folder: Path, shape: Shape) -> list[str]:
 
 
 async def until_a_job_exists(folder: Path, shape: Shape) -> None:
-    """Returns then. Most dev clusters never have one, and do without a worker's memory."""
+    """Waits until the cluster has a job.
+
+    Most dev clusters never have one, and so save the memory of a worker.
+    """
     token_file = folder / TOKEN_FILE
     while True:
-        with contextlib.suppress(HoldfastError, CommandError, OSError):  # as while nodes restart
+        with contextlib.suppress(HoldfastError, CommandError, OSError):  # for example while nodes restart
             if shape.secure and not token_file.exists():
                 if token := await dev_security.token_for_worker(folder, shape):
                     safe_files.replace_file(token_file, token.encode())
             else:
                 try:
                     return await _poll(folder, shape)
-                except UnauthenticatedError:  # it was revoked
+                except UnauthenticatedError:  # the token was revoked
                     token_file.unlink()
         await asyncio.sleep(POLL_S)
 
@@ -152,11 +164,15 @@ async def _poll(folder: Path, shape: Shape) -> None:
 
 
 async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> None:
-    """Returns when it serves, with the settings of the last start. Raises CommandError, HoldfastError."""
+    """Creates or resumes the bridge job, and waits until it runs.
+
+    An existing job keeps its settings. Raises CommandError or HoldfastError on failure.
+    """
     destination = add_destination(folder, "broker", url)
     async with _connect(shape) as client:
         jobs = Jobs(client)
-        # The user may have replaced it by one of another name. Two on the same topics would both answer.
+        # The user may have replaced our job with one of another name. Two bridges on the same topics would
+        # both respond.
         known = [entry.job for entry in await jobs.entries() if entry.job.kind == KIND]
         own = [job for job in known if (job.namespace, job.name) == (namespace, BRIDGE_JOB)]
         if found := own or [job for job in known if job.destination == destination]:
@@ -173,7 +189,7 @@ async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> 
 
 
 async def pause_bridge(shape: Shape, namespace: str) -> None:
-    """For a start without the broker, which the job would try to reach forever. Raises HoldfastError."""
+    """Pauses the bridge job, which would otherwise try forever to reach a broker that is not running."""
     async with _connect(shape) as client:
         jobs = Jobs(client)
         if (entry := await jobs.get(namespace, BRIDGE_JOB)) and not entry.job.paused:

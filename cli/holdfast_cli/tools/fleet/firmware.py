@@ -36,11 +36,11 @@ class _Request(NamedTuple):
 
 
 class Firmware:
-    """One device.
+    """The MQTT client of one simulated device.
 
     Attributes:
-        settled: it is connected, has its shadow, and its last report was accepted.
-        problem: why it is not settled.
+        settled: Set while the device is connected, has its shadow, and its last report was accepted.
+        problem: The reason why the device is not settled.
     """
 
     def __init__(
@@ -51,13 +51,13 @@ class Firmware:
         *,
         resumes: bool = False,
     ) -> None:
-        """Makes no connection yet.
+        """Prepares the device without connecting.
 
         Args:
-            broker: its host and port.
-            name: of the device.
-            take: applies a delta or all desired fields, and returns what to report, if anything.
-            resumes: it has a persistent session, and asks for its shadow only once, as AWS's samples do.
+            broker: The broker's host and port.
+            name: The name of the device.
+            take: Applies a delta or all desired fields, and returns what to report, if anything.
+            resumes: Whether to use a persistent session and fetch the shadow only once, as AWS's samples do.
         """
         self.settled, self.problem = asyncio.Event(), "it is not connected"
         self._broker, self._name, self._take, self._resumes = broker, name, take, resumes
@@ -80,7 +80,7 @@ class Firmware:
             await asyncio.sleep(random.uniform(*RECONNECT_S))
 
     def fetch(self) -> None:
-        """Asks for its shadow, as after a reboot."""
+        """Requests the device's shadow, as after a reboot."""
         self._ask("get", {})
 
     def report(self, fields: dict[str, Any]) -> None:
@@ -89,7 +89,7 @@ class Firmware:
         self._ask("update", {"state": {"reported": earlier | fields}})
 
     async def _serve(self, client: Client) -> None:
-        """Returns when the connection is lost."""
+        """Drives the MQTT client until the connection is lost."""
         loop, lost, link = asyncio.get_running_loop(), asyncio.Event(), cast("socket.socket", client.socket())
         operating_system.send_without_delay(link)
 

@@ -25,8 +25,8 @@ T = TypeVar("T")
 
 CALLS_AT_ONCE: Final = 128
 OUTAGE_S: Final = 30.0  # on average; longer if that would take more than a fifth of the rate
-WIPED_SHARE: Final = 0.1  # of the failures
-FAILURES_MAX: Final = 12  # of one call in a row
+WIPED_SHARE: Final = 0.1  # the share of failures in which a device loses its settings
+FAILURES_MAX: Final = 12  # consecutive failures of one call
 SITES: Final = ("oslo", "lagos", "lima", "osaka")
 SETTINGS: Final[dict[str, tuple[Any, ...]]] = {
     "brightness": (20, 40, 60, 80, 100), "mode": ("eco", "normal", "boost"), "report_interval_s": (30, 300),
@@ -52,7 +52,7 @@ class Plan(NamedTuple):
 
 @dataclass(slots=True)
 class Simulated:
-    """What a device remembers."""
+    """The state of one simulated device."""
 
     name: str
     is_watcher: bool
@@ -70,7 +70,10 @@ class Simulated:
 
 
 class Fleet:
-    """Call `join`, `live` and `check` in turn. They raise HoldfastError, possibly in an ExceptionGroup."""
+    """A fleet of simulated devices.
+
+    Call `join`, `live` and `check` in turn. They raise HoldfastError, possibly in an ExceptionGroup.
+    """
 
     def __init__(self, service: Devices, plan: Plan) -> None:
         self.counts = Counter(dict.fromkeys(COUNTS, 0))
@@ -85,7 +88,7 @@ class Fleet:
         return {"devices": len(self._all), "offline": len(self._offline), "hanging": hanging, **self.counts}
 
     async def join(self) -> None:
-        """Gives each device new settings, which it has taken at the factory."""
+        """Provisions each device with random settings, as if it had applied them at the factory."""
 
         async def provision(device: Simulated) -> None:
             settings = {name: self._rng.choice(values) for name, values in SETTINGS.items()}
@@ -98,7 +101,7 @@ class Fleet:
         await self._for_each(self._all, provision)
 
     async def live(self, seconds: float | None) -> None:
-        """None: until it is cancelled."""
+        """Runs the fleet for `seconds`, or until it is cancelled if that is None."""
         plan, turns, self.phase = self._plan, itertools.cycle(self._all), "running"
         online = self._rng.sample(self._all, len(self._all))
         self._offline = [online.pop() for _ in range(round(plan.offline * len(online)))]
@@ -139,7 +142,7 @@ class Fleet:
                 raise
 
     async def check(self) -> list[str]:
-        """All return and sync. Returns those whose settings or report then differ from their document."""
+        """Syncs all devices, and returns the names of any that then differ from their documents."""
         self.phase, self._offline = "returning", []
         await self._for_each(self._all, self._sync)
         self.phase, self.done = "checking", 0
@@ -156,7 +159,10 @@ class Fleet:
         return sorted(left)
 
     def _hangs(self, device: Simulated) -> bool:
-        """With the bad setting it still fetches, as in a loop of reboots, but reports nothing."""
+        """Returns whether the device has the bad setting.
+
+        Such a device still fetches, as in a reboot loop, but reports nothing.
+        """
         bad = self._plan.bad
         return bad is not None and not patches.delta(bad, device.settings)
 
@@ -180,14 +186,17 @@ class Fleet:
         self.counts["changes"] += 1
 
     async def _watch(self, device: Simulated) -> None:
-        """The sync that reports a change also fetches it, so the device has one source of its settings."""
+        """Syncs the device whenever its watch fires.
+
+        The sync that reports a change also fetches it, so the device has a single source of settings.
+        """
         async with self._service.watch(device.name, device.point) as changes:
             async for _ in changes:
                 self.counts["pushed"] += 1
                 await self._sync(device)
 
     async def _sync(self, device: Simulated, readings: dict[str, Any] | None = None) -> None:
-        """Syncs until the device has reported all that it has taken."""
+        """Syncs until the device has reported all the settings that it has applied."""
         if device.is_calling:
             return
         device.is_calling = True
@@ -235,7 +244,7 @@ class Fleet:
 
 
 async def _repeat(rate: float, act: Callable[[], Any]) -> None:
-    """Starts `act` so many times a second, as far as it keeps up."""
+    """Starts `act` at `rate` calls per second, or as fast as the calls can keep up."""
     loop, room = asyncio.get_running_loop(), asyncio.Semaphore(CALLS_AT_ONCE)
     due = loop.time()
     async with asyncio.TaskGroup() as tasks:

@@ -23,7 +23,10 @@ def check_system() -> None:
 
 
 class MqttFleet(Fleet):
-    """Its methods also raise CommandError, if a device gets no answer at the start or at the end."""
+    """A fleet whose devices connect through a broker.
+
+    Its methods also raise CommandError if a device gets no response at the start or at the end.
+    """
 
     def __init__(self, service: Devices, plan: Plan, broker: tuple[str, int]) -> None:
         super().__init__(service, plan._replace(watching=plan.devices))
@@ -41,7 +44,10 @@ class MqttFleet(Fleet):
         await self._firmware[device.name].run()
 
     async def _sync(self, device: Simulated, readings: dict[str, Any] | None = None) -> None:
-        """While the fleet runs, the firmware fetches by itself."""
+        """Reports a device's readings, or connects it briefly if the fleet is not running.
+
+        While the fleet runs, the firmware fetches changes by itself.
+        """
         if self.phase != "running":
             await self._visit(device)
         elif self._hangs(device):  # it reboots again and again
@@ -51,7 +57,7 @@ class MqttFleet(Fleet):
             self.counts["syncs"] += 1
 
     async def _visit(self, device: Simulated) -> None:
-        """Connects, gets its shadow, reports, and leaves."""
+        """Connects a device until it has fetched its shadow and reported, and then disconnects it."""
         firmware = self._firmware[device.name]
         async with asyncio.TaskGroup() as tasks:
             connection = tasks.create_task(firmware.run())

@@ -40,7 +40,10 @@ BAD = {"firmware": "2.6.0"}
 BAD_ROLLOUT = (
     "holdfast rollout start bad firmware=2.6.0 --label simulated=yes --canary 10 --deadline 10s --wait"
 )
-"""By the label, because the namespace may have real devices too."""
+"""The suggested command for a failing rollout.
+
+It selects by label, because the namespace may have real devices too.
+"""
 DEVICES_MAX = 2_000_000
 MQTT_DEVICES_MAX = 10_000
 
@@ -57,7 +60,6 @@ $ holdfast simulate-devices --mqtt mqtt://127.0.0.1:1883
 
 
 def register(root: click.Group) -> None:
-    """Registers the command."""
     verb(root, "simulate-devices", EXAMPLES)(simulate_devices)
 
 
@@ -166,7 +168,7 @@ def _line(figures: dict[str, int]) -> str:
 
 
 async def create_namespace(options: Options, namespace: str) -> None:
-    """Unless it exists."""
+    """Creates the fleet's namespace if it does not exist."""
     async with open_admin(options) as admin:
         known = (await admin.list_namespaces(pb.ListNamespacesRequest())).namespaces
         if all(each.name != namespace for each in known):
@@ -191,9 +193,10 @@ async def simulate(
     *,
     is_quiet: bool = False,
 ) -> tuple[dict[str, int], list[str]]:
-    """Returns the statistics and the wrong devices. Raises HoldfastError, CommandError.
+    """Runs the simulation, and returns its stats and the devices that ended with wrong settings.
 
-    is_quiet: once the devices are running, it prints no statistics.
+    With `is_quiet`, no stats are printed once the devices are running. Raises HoldfastError or CommandError
+    on failure.
     """
     await create_namespace(options, namespace)
     async with open_client(options, namespace, follows=True) as client:

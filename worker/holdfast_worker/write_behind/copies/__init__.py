@@ -1,1 +1,1 @@
-"""Whose a table is, and whether its rows or the keys are newer."""
+"""Decides which job owns a table, and whether its rows or the keys are newer."""

@@ -14,7 +14,7 @@ from holdfast.keys import KeyRange
 from holdfast_worker.write_behind.reach import START, UNBOUNDED, Reach
 
 RENUMBERED: Final = 2**31
-"""Revisions so far apart have a restore, recovery or promotion between them."""
+"""Revisions this far apart have a restore, recovery or promotion between them."""
 
 
 class Current(Flag):
@@ -32,19 +32,20 @@ def are_related(revision: int, other: int) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class Ages:
-    """The facts about both sides. By default there are none.
+    """What is known about the ages of keys and rows. The defaults assume nothing.
 
     Attributes:
-        reach: of the table, if it counts in the same revisions as `ranges` or the queue.
-        ranges: where each begins, and the revision as of which it has its keys. None: it is not known.
-        is_own: the keys have kept their revisions, so none is older than its row.
-        is_confirmed: the table has had every write that is not queued.
-        is_level: at a planned promotion the table had every write, and it has had no other since.
-        is_queue_newer: every queued change is newer than its row.
-        promoted: keys above this revision were written after a promotion.
-        has_removals: since then, a removal has found no job.
-        is_whole: the table has had all keys.
-        copies: also keys that it has never had are to be stored.
+        reach: The table's reach, if it uses the same revision numbering as `ranges` or the queue.
+        ranges: The start of each range, and the revision as of which it has its keys, or None if that is
+            unknown.
+        is_own: The keys have kept their revisions, so none is older than its row.
+        is_confirmed: The table has received every write that is not queued.
+        is_level: The table had every write at a planned promotion, and has received no other since.
+        is_queue_newer: Every queued change is newer than its row.
+        promoted: Keys above this revision were written after a promotion.
+        has_removals: Since the promotion, a key was removed while no job existed to store that.
+        is_whole: The table has received all keys.
+        copies: Keys that the table has never received are to be stored too.
     """
 
     reach: Reach = Reach()  # noqa: RUF009 - frozen
@@ -65,7 +66,7 @@ class Ages:
         return Current.ROW if change.revision <= low and self._has(change.key) else Current.NEITHER
 
     def of_key(self, place: bytes, key: Change) -> Current:
-        """For a key without a queued change."""
+        """Returns which sides are current for a key that has no queued change."""
         _, low, high = self.reach.at(place)
         if key.revision > self.promoted or (self.is_own and key.revision > low):
             return Current.KEY
@@ -81,18 +82,18 @@ class Ages:
         return found
 
     def may_be_stale(self, place: bytes, newer: Change) -> bool:
-        """Whether a write may have been made from a key that was older than its row."""
+        """Returns whether a write may have been derived from a key that was older than its row."""
         _, low, high = self.reach.at(place)
         if self.is_own or (self.is_confirmed and are_related(newer.revision, high)):
             return False
         return Current.KEY not in self._of_range(place, low, high)
 
     def may_be_removed(self, place: bytes, key: bytes) -> bool:
-        """Whether the table may have missed a removal of the key."""
+        """Returns whether the table may have missed a removal of the key."""
         return self._is_ahead(place) or not (self.is_confirmed or self._has(key))
 
     def may_have_removals(self, span: KeyRange) -> bool:
-        """False: `may_be_removed` is false for all of these places."""
+        """Returns False only if `may_be_removed` is false for every place in the span."""
         starts = [span.start, *map(START, self.ranges), *map(START, self.reach.parts)]
         return self.reach.lacks != () or any(self._is_ahead(start) for start in starts if start in span)
 

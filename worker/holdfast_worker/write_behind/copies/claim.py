@@ -35,9 +35,9 @@ from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing
 
 STILL_S: Final = 3.0
-"""A job that has changes writes its notes sooner."""
+"""How long to watch a position row for activity. A job that has changes writes its notes sooner."""
 LACKS_MAX, LACKS_BYTES_MAX = 100, 8192
-"""Every transaction writes these keys."""
+"""The limits on the list of keys that the table lacks, which every transaction writes."""
 SHOWN_CHARACTERS_MAX: Final = 1024
 
 
@@ -54,17 +54,21 @@ class Claim:
         self._table, self._label = storing.table, settings.mapping.label
         self.state = msgspec.convert(run.state, State)
         self._comparison: Comparison | None = None
-        self._copied_ms = 0  # of the latest page of a copy
-        self._noted_fence: bool | None = None  # None: no round has ended
+        self._copied_ms = 0  # the time of the latest page of a copy
+        self._noted_fence: bool | None = None  # None until a round has ended
         self._lacks: set[bytes] = set()
-        self._lacked: tuple[bytes, ...] | None = ()  # by the claim before, until a round has ended
+        # inherited from the previous claim, until a round has ended
+        self._lacked: tuple[bytes, ...] | None = ()
         self._reach = Reach(
             term=settings.term, incarnation=settings.incarnation, consumer_id=settings.consumer_id,
             namespace=run.job.namespace, prefix=settings.prefix,
         )  # fmt: skip
 
     async def make(self, check: Callable[[], Awaitable[object]]) -> None:
-        """check: runs before the table is claimed. Raises StoppedError, Unusable."""
+        """Claims the table for this job, and compares keys with rows if necessary.
+
+        `check` runs just before the claim. Raises StoppedError or Unusable on failure.
+        """
         settings, job, client = self._settings, self._run.job, self._run.client
         self._first = await client.changes.take(self._consumer, limit=1)  # fails if the queue has a gap
         found = await Side(client).describe()
@@ -118,7 +122,10 @@ class Claim:
         raise undecided(self._run, why)
 
     async def _check_is_free(self, seen: Position) -> None:
-        """Keys of two jobs could name the same row."""
+        """Raises StoppedError if another job may still write the table.
+
+        The keys of two jobs could name the same row.
+        """
         job, client, notes = self._run.job, self._run.client, seen.notes
         is_this_job = (notes.cluster, notes.job.partition(" ")[0]) == (cluster_of(client).id, job.id)
         if is_this_job and notes.incarnation == self._settings.incarnation:
@@ -148,7 +155,7 @@ class Claim:
         )
 
     async def _mirror(self) -> side.Settings | None:
-        """The settings of the job that fences this promoted mirror's source. None: it was deleted."""
+        """Returns the settings of the job that fences this promoted mirror's source, if it exists."""
         found = await Jobs(self._run.client).get(self._run.job.namespace, side.KIND)
         if found is None or found.job.kind != side.KIND:
             return None
@@ -182,14 +189,17 @@ class Claim:
         return (reach.incarnation, reach.namespace, reach.prefix) == wanted
 
     def _is_own(self, reach: Reach) -> bool:
-        """Whether the keys have kept their revisions since."""
+        """Returns whether the keys have kept their revisions since `reach` was recorded."""
         assert self._first.message is not None, "a node has sent it"
         revision = self._first.message.revision
         is_related = any(are_related(revision, part.high) for part in reach.parts)
         return is_related and self._is_of(reach, self._settings.incarnation)
 
     async def _ages(self, reach: Reach, position: int) -> Ages:
-        """position: the table's position when the former job ended."""
+        """Works out what is known about the ages of keys and rows.
+
+        `position` is the table's position when the former job ended.
+        """
         settings, past, client = self._settings, self._settings.past, self._run.client
         is_same_queue = past is not None and past.consumer_id == settings.consumer_id and not past.restored
         is_whole, copies = reach.whole == settings.layout, settings.copy != "none"
@@ -222,7 +232,7 @@ class Claim:
         )  # fmt: skip
 
     async def _revisions(self) -> list[tuple[bytes, int | None]]:
-        """Where each shard begins, and its present revision."""
+        """Returns the start and the current revision of each shard."""
         found: list[tuple[bytes, int | None]] = []
         async for page in pages_of(self._run.client, self._consumer, refused=True):
             found += [(span.start, revision) for span, revision in _spans(page)]
@@ -286,12 +296,15 @@ class Claim:
         return refusals
 
     def note_stored(self, keys: Iterable[bytes]) -> None:
-        """These keys are no longer set aside."""
+        """Records that these keys are stored, and are no longer set aside."""
         if self._lacks:
             self._lacks.difference_update(keys)
 
     def note_round(self, complete_ms: int) -> bool:
-        """All ranges have ended a round. Returns whether the notes and the state must be written now."""
+        """Records that all ranges have finished a round.
+
+        Returns whether the notes and the state must be written now.
+        """
         state, self._lacked = self.state, ()
         # Only the next round proves that the last pages of a copy are confirmed, and will not come again.
         if has_ended := state.is_copying and complete_ms > self._copied_ms:
@@ -315,7 +328,7 @@ class Claim:
 
 
 def _spans(page: ChangePage) -> list[tuple[KeyRange, int]]:
-    """The ranges that a page speaks for, each with the revision of its shard."""
+    """Returns the ranges that a page covers, each with the revision of its shard."""
     assert page.message is not None, "a node has sent it"
     skipped = [(KeyRange(each.places.start, each.places.end), each.revision) for each in page.message.skipped]
     return [*skipped, (page.places, page.message.revision)]

@@ -27,7 +27,7 @@ from holdfast_worker.write_behind.settings import Settings
 from holdfast_worker.write_behind.storing import Storing, is_data
 
 UNCLEAR_MAX: Final = 200
-"""So many keys are listed."""
+"""The maximum number of unclear keys that are listed."""
 STEP_KEYS: Final = 500
 _REMOVED: Final = "it has a row, and may have been removed"
 _CACHED: Final = "it may be a newer write, or only a cached copy of its row"
@@ -53,16 +53,17 @@ async def pages_of(client: Client, consumer: str | Consumer, *, refused: bool) -
 
 
 class Comparison:
-    """The consumer must be at the start of a copy.
+    """Compares keys with their rows, and decides which to store and which to delete.
 
-    is_repeated: an earlier one has ended, so clients have not seen an older key since.
+    The consumer must be at the start of a copy. `is_repeated` means that an earlier comparison has finished,
+    so clients have not seen an older key since.
 
     Attributes:
-        newer: the keys that the copy is to store, with their revisions.
-        older: the same for keys and queued changes that must not reach the table.
-        unclear: keys, with the reasons. The search ends beyond UNCLEAR_MAX.
-        alike: the same for unclear keys that do not differ from their rows. They must not hide the others.
-        is_whole: after the copy, the table has had all keys.
+        newer: The keys that the copy must store, with their revisions.
+        older: The keys and queued changes that must not reach the table, with their revisions.
+        unclear: The undecided keys, with the reasons. The search stops beyond UNCLEAR_MAX.
+        alike: The undecided keys that equal their rows, kept apart so that they do not crowd out the others.
+        is_whole: Whether the table will have received all keys after the copy.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class Comparison:
         self._deletions: dict[bytes, int] = {}
 
     async def compare_keys(self, on_page: Callable[[int], None]) -> None:
-        """on_page: receives how many keys are done."""
+        """Compares all keys with their rows, and calls `on_page` with the number done so far."""
         done = 0
         for refused in (False, True):
             async for page in pages_of(self._client, self._consumer, refused=refused):
@@ -129,12 +130,13 @@ class Comparison:
             if may_differ and not self._winner and len(self.alike) <= UNCLEAR_MAX:
                 self.alike[change.key] = _RENEWED
             return "leave"
-        if (change.value or b"").startswith(RESERVED):  # of `Cached`, which loads it again
+        if (change.value or b"").startswith(RESERVED):  # it belongs to `Cached`, which loads it again
             return "leave" if current is Current.KEY else "delete"
         if current is Current.KEY and (doubt := self._doubt_about(change, likeness)):
             if not _is_queued(change):
                 return self._in_doubt(change, doubt)
-            # It is never dropped: a caller that waits for it would take it for stored.
+            # A queued change is never dropped, because a caller that waits for it would believe that it was
+            # stored.
             if not self._winner or (self._winner, doubt) == ("database", _QUEUED):
                 self.unclear[change.key] = doubt
         if likeness == "impossible" or current is Current.KEY:
@@ -164,7 +166,7 @@ class Comparison:
         return has_others and self._builds_on_row(change) and self._ages.may_be_removed(place, change.key)
 
     def _builds_on_row(self, change: Change) -> bool:
-        """False also if an earlier comparison has settled that."""
+        """Returns whether a change is a write on top of its row that no earlier comparison has settled."""
         is_settled = self._is_repeated and (_is_queued(change) or not self._winner)
         return change.value is not None and not (change.removed_at or is_settled)
 
@@ -193,7 +195,7 @@ class Comparison:
                 self._deletions[change.key] = found.revision
 
     async def find_removals(self) -> None:
-        """Call it after `compare_keys`."""
+        """Marks as unclear the rows whose keys may have been removed. Call it after `compare_keys`."""
         span = self._units.places_of(KeyRange.of_prefix(self._consumer.prefix)) or EVERYWHERE
         if self._winner or self._mapping.only_updates or not self._ages.may_have_removals(span):
             return
@@ -207,7 +209,10 @@ class Comparison:
                     self.unclear[key] = _REMOVED
 
     async def delete_older(self) -> int:
-        """Returns how many keys. One that was written since stays, and may be unclear now."""
+        """Deletes the keys that are older than their rows, and returns how many it deleted.
+
+        A key that was written in the meantime stays, and may be unclear now.
+        """
         client, keys, missed = self._client, list(self._deletions.items()), set[bytes]()
         for at in range(0, len(keys), STEP_KEYS):
             some = keys[at : at + STEP_KEYS]
@@ -226,7 +231,7 @@ class Comparison:
         return len(keys) - len(missed)
 
     def to_store(self, changes: Sequence[Change]) -> tuple[Change, ...]:
-        """The changes of a page that may reach the table."""
+        """Returns the changes of a page that may reach the table."""
         return tuple(
             each._replace(copied=False)
             for each in changes

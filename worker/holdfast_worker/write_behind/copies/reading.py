@@ -18,7 +18,10 @@ from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
 Likeness = Literal["same", "other", "missing", "impossible"]
-"""How a row compares with a change. Removed and absent are the same. impossible: no row can have the key."""
+"""How a row compares with a change.
+
+A removed key and an absent row are the "same", and "impossible" means that no row can have the key.
+"""
 
 
 def position_of(table: Table) -> Position | None:
@@ -46,7 +49,10 @@ def likenesses(table: Table, changes: Sequence[Change]) -> list[Likeness]:
 
 
 def _matching(table: Table, rows: Sequence[Row]) -> list[bytes]:
-    """The keys of those that the table has. A cell that the database cannot read matches nothing."""
+    """Returns the keys of the rows that match the table.
+
+    A cell that the database cannot read matches nothing.
+    """
     if not rows:
         return []
     try:
@@ -68,11 +74,14 @@ def _matching(table: Table, rows: Sequence[Row]) -> list[bytes]:
 
 
 def keys_after(table: Table, last: Sequence[Any], limit: int) -> tuple[list[bytes], Sequence[Any] | None]:
-    """The keys of the next rows, and `last` for the next call: empty at first, and None at the end."""
+    """Returns the keys of the next page of rows, and the cursor to pass as `last` next time.
+
+    The cursor is empty at first, and None at the end.
+    """
     with table.reading() as connection:
         found = table.statements.keys_after(connection, last, limit)
     keys = []
     for _, cells in found:
-        with contextlib.suppress(HoldfastError):  # no key is so long, or empty
+        with contextlib.suppress(HoldfastError):  # the key would be too long or empty
             keys.append(key_bytes(table.rows.key_of(cells)))
     return keys, found[-1][0] if len(found) == limit else None

@@ -1,1 +1,1 @@
-"""The SQL of each database, and what its schemas show."""
+"""The SQL for each kind of database, and the inspection of its schemas."""

@@ -1,4 +1,4 @@
-"""What a job needs from a database, and how it reports that a row or the table is at fault."""
+"""The interface that each kind of database implements, and the errors for rows and tables."""
 # ruff: noqa: B027 - a database that needs no such step inherits the empty method
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values.cells import Column
 
 OF_REMOVAL: Final = "the key's earlier removal must be stored or discarded first: "
-"""Begins the reason of a write that is refused for the removal before it."""
+"""The prefix of the reason when a write is refused because of the removal before it."""
 
 
 class Unusable(Exception):
-    """The database or the table takes no rows now. The text names the cause."""
+    """The database or the table cannot accept rows at the moment. The message gives the cause."""
 
 
 class Stage(enum.IntEnum):
-    """How far the changes before a row are, in the jobs that it needs."""
+    """How far the jobs that a row depends on have got with the changes that precede it."""
 
     FRESH = 0
-    TRIED = 1  # each has had a try
-    SETTLED = 2  # no further one can be stored, but for those that cascade
-    FINAL = 3  # those are stored too
+    TRIED = 1  # every earlier change has been tried
+    SETTLED = 2  # no more of them can be stored, except the ones that cascade
+    FINAL = 3  # the cascading changes are stored too
 
 
 class Refusal(NamedTuple):
-    """Why a row was not stored.
+    """The reason why a row was not stored.
 
     Attributes:
-        may_be_order: it may pass after another row of its table, or of those in `needs`.
-        may_cascade: it will pass at Stage.SETTLED.
-        is_lock: it may pass when another transaction has ended.
-        is_held: its removal has run, and the row must stay away until earlier children are decided.
-        number: the row's number, if the key's increments began without it.
+        may_be_order: The row may succeed after another row of its table, or of the tables in `needs`.
+        may_cascade: The row will succeed at Stage.SETTLED.
+        is_lock: The row may succeed when another transaction has ended.
+        is_held: The key's removal has run, and the row must stay absent until earlier children are decided.
+        number: The number stored in the row, if the key's increments began without it.
     """
 
     reason: str
@@ -53,9 +53,9 @@ class Refusal(NamedTuple):
 
 
 class Rejected(Exception):
-    """The transaction was rolled back because of a row. Without a refusal: because it took too long.
+    """The transaction was rolled back because of a row or, if `refusal` is None, a timeout.
 
-    rows: the refusals by key, if it is known which rows are to blame.
+    `rows` holds the refusals by key, if it is known which rows are to blame.
     """
 
     def __init__(self, refusal: Refusal | None, rows: dict[bytes, Refusal] | None = None) -> None:
@@ -63,14 +63,14 @@ class Rejected(Exception):
 
 
 class Traits(NamedTuple):
-    """What a table does besides holding rows.
+    """The behaviour of a table beyond holding rows.
 
     Attributes:
-        width: the number of its columns.
-        interferes: a statement may do other things than its text shows.
-        soft_deletes: the text of a trigger or rule shows that it updates instead of deleting.
-        has_policies: row-level security applies to the worker.
-        can_count: `counting` works.
+        width: The number of its columns.
+        interferes: Whether a statement may have effects that its text does not show.
+        soft_deletes: Whether the text of a trigger or rule shows that it updates instead of deleting.
+        has_policies: Whether row-level security applies to the worker.
+        can_count: Whether `counting` works.
     """
 
     width: int
@@ -83,7 +83,10 @@ class Traits(NamedTuple):
 
 
 class Version(NamedTuple):
-    """`columns` changes with a table's columns, and `surroundings` with its traits or any foreign key."""
+    """A fingerprint of a table's schema.
+
+    `columns` changes with its columns, and `surroundings` with its traits or any foreign key.
+    """
 
     columns: object
     surroundings: object
@@ -93,11 +96,12 @@ class Dialect(abc.ABC):
     """One table in one kind of database. Methods with a connection run in its transaction.
 
     Attributes:
-        TYPES: the SQL for each of `mapping.TYPES`.
-        LOCKING: the clause by which a query locks its rows.
-        SHARING: the clause by which a query skips the rows for which a foreign key would wait.
-        NOW_MS: the query for the time.
-        WRITTEN: whether this transaction has written the row `stored`. Empty: `counting` tells that.
+        TYPES: The SQL type for each of `mapping.TYPES`.
+        LOCKING: The clause by which a query locks its rows.
+        SHARING: The clause by which a query skips the rows for which a foreign key would wait.
+        NOW_MS: The query for the current time.
+        WRITTEN: The condition that this transaction has written the row `stored`. It is empty if `counting`
+            shows that instead.
     """
 
     TYPES: ClassVar[dict[str, str]]
@@ -123,15 +127,15 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def begin(self, connection: sql.Connection, *, writes: bool = True) -> None:
-        """Starts a transaction that is durable, and has limits on its time."""
+        """Starts a durable transaction with timeouts."""
 
     @abc.abstractmethod
     def find(self, connection: sql.Connection) -> bool:
-        """Whether the table exists. If so, `schema` and `table` become the database's own names."""
+        """Returns whether the table exists. If so, `schema` and `table` become the database's own names."""
 
     @abc.abstractmethod
     def version(self, connection: sql.Connection) -> Version:
-        """Reads the version, and keeps the table as it is until the commit."""
+        """Reads the schema's version, and keeps the table's schema from changing until the commit."""
 
     @abc.abstractmethod
     def columns(self, connection: sql.Connection) -> list[Column]: ...
@@ -141,76 +145,80 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def links(self, connection: sql.Connection) -> list[Link]:
-        """All foreign keys of the database."""
+        """Returns all foreign keys in the database."""
 
     @abc.abstractmethod
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
-        """The schemas that may have such a table, and whether the worker may read it there."""
+        """Returns the schemas that may have such a table, and whether the worker may read it there."""
 
     # ---- SQL, in which a row's cells are given ----
 
     @abc.abstractmethod
     def given(self, at: int) -> str:
-        """A cell as it is given."""
+        """Returns the SQL expression for an input cell, without a cast."""
 
     def cell(self, at: int, column: Column) -> str:
-        """A cell as a value for its column."""
+        """Returns the SQL expression for an input cell, cast for its column."""
         return f"CAST({self.given(at)} AS {column.cast})" if column.cast else self.given(at)
 
     @abc.abstractmethod
     def spelled(self, key: Column, value: str) -> str:
-        """A value as the column of a key spells it. It compares byte by byte."""
+        """Returns SQL for a value as the key column spells it, which compares byte by byte."""
 
     @abc.abstractmethod
     def same(self, column: Column, stored: str, cell: str) -> str:
-        """Whether the column has what it would make of the cell."""
+        """Returns a SQL condition that the column already holds what storing the cell would give."""
 
     @abc.abstractmethod
     def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:
-        """INSERT, UPDATE and DELETE, each up to its WHERE."""
+        """Returns the INSERT, UPDATE and DELETE statements, each up to its WHERE clause."""
 
     @abc.abstractmethod
     def explain(self, connection: sql.Connection, statement: str, width: int) -> None:
-        """Lets the database check a statement for rows of so many cells."""
+        """Has the database validate a statement for rows of `width` cells."""
 
     @abc.abstractmethod
     def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
-        """Returns how many rows have changed."""
+        """Runs a statement for these rows, and returns how many rows it changed."""
 
     @abc.abstractmethod
     def select(
         self, connection: sql.Connection, rows: Sequence[Sequence[Any]], condition: str, *values: str
     ) -> Sequence[Any]:
-        """For each row that meets the condition: its index, and the values."""
+        """Returns the index and the `values` of each input row that meets the condition."""
 
     @abc.abstractmethod
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
     ) -> AbstractContextManager[Counter[Event]]:
-        """After the block, the counter shows to how many rows each has happened in it, by any cause.
+        """Counts the rows that each event affects during the block, whatever the cause.
 
-        keys: the key columns of this table, so that a row of it counts once if the database can tell.
+        The counter is filled when the block ends. `keys` are this table's key columns, by which each of its
+        rows counts only once if the database can tell.
         """
 
     def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
-        """Applies to the rest of the transaction, in a database that locks rows."""
+        """Sets the lock timeout for the rest of the transaction, in a database that locks rows."""
 
     # ---- errors and the connection ----
 
     @abc.abstractmethod
     def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
-        """Explains an error of the driver, unless no row is to blame. needs: for a failed foreign key."""
+        """Converts a driver error to a refusal, or returns None if no row is to blame.
+
+        `needs` names the tables to wait for if a foreign key has failed.
+        """
 
     def is_late(self, _problem: Any) -> bool:
-        """Whether an error of the driver means that a statement took too long."""
+        """Returns whether a driver error is a statement timeout."""
         return False
 
     def is_lock(self, _problem: Any) -> bool:
-        """Whether an error of the driver may mean that a row is locked."""
+        """Returns whether a driver error may mean that a row is locked."""
         return False
 
     def cause(self, problem: Any) -> str:
-        """An error of the driver in one line."""
+        """Describes a driver error in one line."""
         return " ".join(str(problem).split()) or type(problem).__name__
 
     def displace_others(self, connection: sql.Connection) -> None:
@@ -221,4 +229,4 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def interrupt(self, connection: Any) -> None:
-        """Ends a call of the driver that blocks another thread."""
+        """Interrupts a driver call that is blocking another thread."""

@@ -10,7 +10,7 @@ from holdfast_worker.write_behind.values.cells import Column
 
 
 def definition(mapping: Mapping, dialect: Dialect) -> str:
-    """The statement that creates a table for the mapping."""
+    """Returns the CREATE TABLE statement for the mapping."""
     keys = mapping.keys or (Source("name" if mapping.devices else "key"),)
     columns = ", ".join(
         f"{dialect.quoted(each.column)} {dialect.TYPES[each.type or 'text']}{' NOT NULL' * (each in keys)}"
@@ -21,7 +21,10 @@ def definition(mapping: Mapping, dialect: Dialect) -> str:
 
 
 def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], list[tuple[Source, Column]]]:
-    """The columns of the key, and that of each source. A join table may have no source. Raises Unusable."""
+    """Returns the key columns and each source's column, or raises Unusable if the table does not fit.
+
+    A join table may have no sources.
+    """
     if {"base64", "text-as-bytes"} <= set(mapping.accepts or ()):
         raise Unusable("a string cannot be both: give --accept base64 or --accept text-as-bytes")
     primary = sorted((each for each in columns if each.primary_place), key=lambda each: each.primary_place)

@@ -14,11 +14,11 @@ class Link(NamedTuple):
     """A foreign key.
 
     Attributes:
-        targets: the columns of the parent, in the order of `columns`.
-        deletes: ON DELETE CASCADE.
-        clears: ON DELETE SET NULL or SET DEFAULT.
-        follows: any of the three ON UPDATE.
-        is_visible: the parent is another table, and the worker may see and lock all its rows.
+        targets: The columns of the parent, in the order of `columns`.
+        deletes: Whether it has ON DELETE CASCADE.
+        clears: Whether it has ON DELETE SET NULL or SET DEFAULT.
+        follows: Whether it has ON UPDATE CASCADE, SET NULL or SET DEFAULT.
+        is_visible: Whether the parent is another table, all of whose rows the worker may see and lock.
     """
 
     child: Name
@@ -32,16 +32,21 @@ class Link(NamedTuple):
 
 
 class Reach(NamedTuple):
-    """tables: their rows may refer to what a statement changes. events: what the database may do to them."""
+    """The effects of a statement through foreign keys.
+
+    `tables` may have rows that refer to what it changes, and `events` are what the database may do to those
+    rows.
+    """
 
     tables: frozenset[Name]
     events: frozenset[Event]
 
 
 def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fills_all: bool) -> set[Name]:
-    """The tables whose removals cascade into this one, and may give other rows if they run after a write.
+    """Returns the tables whose cascading removals may give different rows if they run after a write.
 
-    columns: what a write sets. fills_all: a write gives the same row as a deletion and an insertion.
+    `columns` are the columns that a write sets. `fills_all` means that a write gives the same row as a
+    deletion followed by an insertion.
 
     A write can take a row away from a parent whose removal is still queued. The row then keeps its other
     columns and its children. If the table refers to itself, its new rows cannot wait for such a removal.
@@ -62,7 +67,7 @@ def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fil
 
 
 def ancestors(links: Sequence[Link], table: Name) -> set[Name]:
-    """The tables that this one refers to, by way of other tables or not."""
+    """Returns the tables that this one refers to, directly or indirectly."""
     found: set[Name] = set()
     while more := {link.parent for link in links if link.child == table or link.child in found} - found:
         found |= more
@@ -74,7 +79,7 @@ def is_in_cycle(links: Sequence[Link], table: Name) -> bool:
 
 
 def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
-    """What an update of these columns reaches, or a deletion if `columns` is None."""
+    """Returns the effects of updating these columns, or of a deletion if `columns` is None."""
     tables: set[Name] = set()
     events: set[Event] = set()
     steps = [(table, None if columns is None else frozenset(columns))]

@@ -21,7 +21,10 @@ _HAS_SETTINGS: Final = (
 def merged(
     connection: sql.Connection, statements: Statements, made: Rows, rows: Sequence[Row], *, locks: bool
 ) -> tuple[list[Row], Refused]:
-    """Gives the rows of devices their cells. It leaves out those that are refused or need no statement."""
+    """Computes the cells of device rows by merging their writes into the stored rows.
+
+    Returns the rows that need a statement, and the refusals.
+    """
     devices = [(row, row.device) for row in rows if row.device]
     result, refusals = [row for row in rows if not row.device], Refused()
     found = statements.texts(connection, [row for row, _ in devices], locks=locks)

@@ -1,7 +1,7 @@
-"""A table in PostgreSQL, by psycopg.
+"""The dialect for PostgreSQL, which uses psycopg.
 
-The rows of a statement travel as one JSON parameter, so neither side does any work of the protocol for each
-row. Settings last one transaction, and nothing is prepared, so a pooler such as PgBouncer may be in between.
+The rows of a statement travel as one JSON parameter, so there is no protocol overhead per row. Settings last
+one transaction, and nothing is prepared, so a pooler such as PgBouncer may be in between.
 """
 # ruff: noqa: S608 - names are quoted
 
@@ -51,14 +51,14 @@ _VERSION: Final = """
         (SELECT count(*) FROM pg_inherits WHERE inhparent = %(table)s), current_setting('track_counts'))
     FROM pg_attribute WHERE attrelid = to_regclass(%(name)s) AND attnum > 0
 """
-"""Each foreign key has triggers, so they show its changes too."""
+"""The query for `Version`. Every foreign key has triggers, so they reveal its changes too."""
 _PARTS: Final = """(
     WITH RECURSIVE parts(relid) AS (
         SELECT CAST({} AS oid) UNION SELECT inhrelid FROM pg_inherits JOIN parts ON inhparent = relid
         WHERE (SELECT relispartition FROM pg_class WHERE oid = inhrelid)
     ) TABLE parts
 )"""
-"""A table and its partitions. Servers before version 12 have no pg_partition_tree."""
+"""A subquery for a table and its partitions. Servers before version 12 have no pg_partition_tree."""
 # The bits of tgtype: 1 for each row, 2 before, 8 delete.
 _TRAITS: Final = rf"""
     WITH triggers AS (
@@ -123,21 +123,22 @@ _DISPLACE: Final = """
     AND datname = current_database() AND usename = current_user AND pid <> pg_backend_pid()
 """
 _GIVEN: Final = "jsonb_array_elements(CAST(%s AS jsonb)) WITH ORDINALITY AS given(cells, place)"
-# Cardinality, data, constraints, check options, limits such as the size of an index entry, and PL/pgSQL.
-# Some types, such as tsvector and those of extensions, report bad input as a syntax error or an internal one.
+# These codes blame a row: cardinality, data, constraints, check options, limits such as the size of an index
+# entry, and PL/pgSQL. Some types, such as tsvector and extension types, report bad input as a syntax error or
+# an internal one.
 _CODES_OF_ROWS: Final = ("21", "22", "23", "44", "54", "P0", "42601", "XX000")
-# Their detail has the whole row, also columns that the readers of the key may not see.
+# The detail of these errors shows the whole row, including columns that the key's readers may not see.
 _CODES_WITH_THE_ROW: Final = ("23502", "23514")
 _CODES_OF_LINKS: Final = ("23001", "23503")
 _CODES_OF_ORDER: Final = (*_CODES_OF_LINKS, "23505", "23P01")
 # A lock timeout, a deadlock, and a row that has moved to another partition.
 _CODES_OF_LOCKS: Final = ("55P03", "40P01", "40001")
-# RAISE in a trigger may have any code, and row-level security has that of a missing privilege.
+# RAISE in a trigger may have any code, and row-level security uses the code for a missing privilege.
 _SOURCES_OF_ROWS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
 
 
 class Postgresql(Dialect):
-    """See the module docstring. Raises ImportError."""
+    """A table in PostgreSQL. Creating it raises ImportError if psycopg is missing."""
 
     TYPES: ClassVar = {
         "text": "text", "integer": "bigint", "number": "numeric", "boolean": "boolean", "json": "jsonb",
@@ -146,13 +147,13 @@ class Postgresql(Dialect):
     LOCKING = "FOR NO KEY UPDATE"
     SHARING = "FOR KEY SHARE SKIP LOCKED"
     NOW_MS = "SELECT 1000 * extract(epoch FROM clock_timestamp())"
-    # Also in a subtransaction. No other transaction that is in progress has visible rows.
+    # This also covers subtransactions. No other transaction that is in progress has visible rows.
     WRITTEN = """CASE WHEN age(stored.xmin) BETWEEN -100000 AND 0
         THEN txid_status(txid_current() - age(stored.xmin)) = 'in progress' END"""
 
     def __init__(self, url: sql.URL, schema: str, table: str) -> None:
         super().__init__(schema, table)
-        # As arguments, because SQLAlchemy reads lists of hosts by rules of its own.
+        # Host lists are passed as arguments, because SQLAlchemy would parse them by its own rules.
         hosts = {name: url.query[name] for name in ("host", "port") if "," in url.query.get(name, "")}
         url = url.difference_update_query(hosts)
         url = url.set(drivername="postgresql+psycopg", query={**_CONNECTING, **url.query})
@@ -222,7 +223,7 @@ class Postgresql(Dialect):
         return f'{text} COLLATE "C"'
 
     def same(self, column: Column, stored: str, cell: str) -> str:
-        """Compares them as JSON, because not every type has an equality."""
+        """Compares the stored value and the cell as JSON, because not every type has an equality operator."""
         return f"to_jsonb({stored}) IS NOT DISTINCT FROM to_jsonb(CAST({cell} AS {column.declared}))"
 
     def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:

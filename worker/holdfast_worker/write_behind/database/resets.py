@@ -26,10 +26,11 @@ _UNLOADED: Final = (
 
 
 def resets(connection: sql.Connection, statements: Statements, rows: Sequence[Row]) -> Refused:
-    """Call it in the transaction that then writes the other rows.
+    """Returns refusals for the writes that would silently reset a column.
 
-    A missing field leaves its column alone only while that is empty, or has its default. Otherwise the row
-    would depend on timing: the write may have replaced one in the queue that had the field.
+    Call it in the transaction that then writes the other rows. A missing field leaves its column alone only
+    while the column is empty or has its default. Otherwise the row would depend on timing, because the write
+    may have replaced a queued one that had the field.
     """
     inexact = {row.key: row.cells for row in rows if type(row.cells) is Inexact and not row.device}
     refusals: Refused = {}
@@ -61,7 +62,7 @@ def _of_column(
 
 
 def _part(cell: Any, path: Sequence[str]) -> Any:
-    """What a cell has at a path, if it is a JSON object or array."""
+    """Returns the value at a path in a cell that holds a JSON object or array, or else the cell."""
     if type(cell) is str and cell.lstrip().startswith(("{", "[")):
         with contextlib.suppress(ValueError):
             cell = json_value(json_text(json_value(cell.encode())).encode())  # without marks
@@ -74,7 +75,7 @@ def _part(cell: Any, path: Sequence[str]) -> Any:
 
 
 def _keeps(new: Any, old: Any) -> bool:
-    """Whether nothing of `old` is lost. Programs spell JSON and times in their own ways."""
+    """Returns whether `new` keeps everything in `old`, allowing for other spellings of JSON and times."""
     if type(new) is type(old) is dict:
         return all(name in new and _keeps(new[name], item) for name, item in old.items())
     if type(new) is type(old) is list:

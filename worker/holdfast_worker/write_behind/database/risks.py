@@ -9,9 +9,10 @@ from holdfast_worker.write_behind.mapping import RISKS, Mapping
 
 
 def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[str]:
-    """Raises Unusable. A job that is older than these refusals gets a sentence for each risk instead.
+    """Raises Unusable if the table has a risk that the job has not accepted.
 
-    endangered: the tables of jobs that its statements may change through foreign keys.
+    For a job that predates these checks, it returns a warning for each risk instead. `endangered` names the
+    tables of jobs that its statements may change through foreign keys.
     """
     removes, is_old = not mapping.only_updates, mapping.accepts is None
     causes = {

@@ -33,7 +33,10 @@ _ADVANCE: Final = """
 
 
 class Sequences:
-    """The sequences of the job's columns. unsafe: a sentence for each that the worker may not advance."""
+    """The sequences of the job's columns.
+
+    `unsafe` holds a warning for each sequence that the worker may not advance.
+    """
 
     def __init__(self, connection: sql.Connection, columns: Sequence[Column]) -> None:
         self._sequences: dict[int, int] = {}
@@ -50,7 +53,10 @@ class Sequences:
                 self._sequences[at] = column.sequence
 
     def advance(self, connection: sql.Connection, rows: Sequence[Sequence[Any]]) -> None:
-        """Past these rows. An id in the far half of what is left is skipped: it would use the rest up."""
+        """Advances each sequence past the ids in these rows.
+
+        An id in the far half of the remaining range is ignored, because it would use up the sequence.
+        """
         for at, sequence in self._sequences.items() if rows else ():
             reached, end = connection.exec_driver_sql(_STATE, (sequence,)).one()
             low, high = sorted((reached, (reached + end) // 2))

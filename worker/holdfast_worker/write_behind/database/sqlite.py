@@ -1,4 +1,4 @@
-"""A table in an SQLite file."""
+"""The dialect for SQLite."""
 # ruff: noqa: S608 - names are quoted
 
 from __future__ import annotations
@@ -36,13 +36,16 @@ _ERRORS_OF_ROWS: Final = ("malformed JSON", "integer overflow")  # from checks, 
 
 
 class Sqlite(Dialect):
-    """See the module docstring. creates: the file need not exist. Raises Unusable."""
+    """A table in an SQLite file.
+
+    With `creates`, the file need not exist. An unsuitable URL or schema raises Unusable.
+    """
 
     TYPES: ClassVar = {
         "text": "TEXT", "integer": "INT", "number": "NUMERIC", "boolean": "BOOLEAN", "json": "JSON",
         "timestamp": "TEXT", "bytes": "BLOB",
     }  # fmt: skip
-    LOCKING = SHARING = ""  # a transaction has the whole file
+    LOCKING = SHARING = ""  # a transaction locks the whole file
     NOW_MS = "SELECT (julianday() - 2440587.5) * 86400000"
 
     def __init__(self, url: sql.URL, schema: str, table: str, *, creates: bool) -> None:
@@ -132,7 +135,10 @@ class Sqlite(Dialect):
         )
 
     def explain(self, connection: sql.Connection, statement: str, width: int) -> None:
-        """NULL is the key of no row. A cached EXPLAIN crashes after a change of schema."""
+        """Validates a statement by running it with NULL cells, which match no row.
+
+        EXPLAIN is avoided because a cached one crashes after a schema change.
+        """
         connection.exec_driver_sql(statement, (None,) * width)
 
     def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
@@ -178,7 +184,7 @@ class Sqlite(Dialect):
         reason = self.cause(problem)
         if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
             is_link = reason.startswith("FOREIGN KEY")
-            if is_link and needs:  # SQLite does not report which
+            if is_link and needs:  # SQLite does not say which foreign key failed
                 reason += f", with table {' or '.join(sorted(table for _, table in needs))}"
             return Refusal(reason, is_link or reason.startswith("UNIQUE"), needs if is_link else frozenset())
         return None

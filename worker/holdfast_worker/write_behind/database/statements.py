@@ -44,16 +44,16 @@ _EXISTS: Final = Refusal(
 
 
 class Row(NamedTuple):
-    """A change as the table gets it.
+    """A change, converted for the table.
 
     Attributes:
-        cells: the key's first; a removal has no others.
-        before: a row that exists must have these cells.
-        mark: the queue mark that it applies.
-        renews: it is a removal that a write of the key follows.
-        is_insert: its write required the key to be absent.
-        device: merging.py makes the other cells from it.
-        is_new: the cells are right only while there is no row.
+        cells: The cells, beginning with the key's. A removal has only the key's cells.
+        before: The cells that an existing row must have.
+        mark: The queue mark that this row applies.
+        renews: Whether this is a removal that is followed by a write of the key.
+        is_insert: Whether the write required the key to be absent.
+        device: The device writes from which merging.py computes the other cells.
+        is_new: Whether the cells are correct only while the row does not exist.
     """
 
     key: bytes
@@ -126,14 +126,14 @@ class Statements:
     # ---- queries ----
 
     def differing(self, connection: sql.Connection, rows: Sequence[Sequence[Any]]) -> list[int]:
-        """The indexes of the rows that the table does not have with these cells."""
+        """Returns the indexes of the rows that are missing from the table or have other cells there."""
         is_same = self._exists(" AND ".join([self._own, *self._same.values()]))
         return [at for (at,) in self._dialect.select(connection, rows, f"NOT {is_same}")]
 
     def other_values(
         self, connection: sql.Connection, rows: Sequence[Sequence[Any]], at: int
     ) -> Sequence[Any]:
-        """For the rows whose column has a value other than this cell: their index, and that value."""
+        """Returns the index and stored value of each row whose column `at` has another non-null value."""
         if not rows:
             return []
         stored = self._stored[at]
@@ -144,7 +144,7 @@ class Statements:
     def texts(
         self, connection: sql.Connection, rows: Sequence[Row], *, locks: bool
     ) -> dict[bytes, list[Any]]:
-        """The columns of the rows that exist, with JSON as text. The key's columns are None."""
+        """Returns the stored columns of the rows that exist, with JSON as text and None for the key."""
         count = len(self._keys)
         if locks and self._dialect.LOCKING:  # first, so that the query sees what it has waited for
             rows = self._where(connection, rows, self._exists(f"{self._own} {self._dialect.LOCKING}"))
@@ -158,7 +158,7 @@ class Statements:
         return {rows[at].key: [None] * count + cells for at, *cells in found}
 
     def differences(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, str]:
-        """For rows that were just written: the name of a column that has something other than its field."""
+        """Checks rows that were just written, and returns by key a column that differs from its field."""
         found = {
             row.key: row.cells.rounded[0] for row in rows if type(row.cells) is Inexact and row.cells.rounded
         }
@@ -182,7 +182,7 @@ class Statements:
         return found
 
     def has_written_only(self, connection: sql.Connection, rows: Sequence[Row]) -> bool:
-        """Whether triggers have updated only their own rows. False: unknown. It reads the whole table."""
+        """Returns True if triggers provably updated only their own rows. This scans the whole table."""
         written, cells = self._dialect.WRITTEN, [row.cells for row in rows]
         if not written or self.traits.has_policies or (len(rows) > 1 and self.differing(connection, cells)):
             return False  # the trigger of one of these rows may have changed another
@@ -195,7 +195,7 @@ class Statements:
     def keys_after(
         self, connection: sql.Connection, last: Sequence[Any], limit: int
     ) -> list[tuple[Sequence[Any], Sequence[Any]]]:
-        """The keys of the next rows, each as the driver's values, which `last` takes, and as cells."""
+        """Returns the keys of the rows after `last`, each as driver values (a cursor) and as cells."""
         stored = self._stored[: len(self._keys)]
         pairs = zip(self._keys, stored, strict=True)
         cells = [name if key.kind == "bytes" else self._dialect.spelled(key, name) for key, name in pairs]
@@ -218,7 +218,10 @@ class Statements:
     def orphans(
         self, connection: sql.Connection, rows: Sequence[Row], link: Link, *, or_locked: bool
     ) -> list[Row]:
-        """The rows that newly refer to a missing parent row. It is a guess: a trigger may still add that."""
+        """Returns the rows that newly refer to a missing parent row.
+
+        This is a guess, because a trigger may still add the parent.
+        """
         dialect, names = self._dialect, [each.name for each in self.columns]
         if not {*link.columns} <= {*names}:
             return []
@@ -238,7 +241,10 @@ class Statements:
     # ---- changes ----
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
-        """Returns the rows on which it has not had its effect. Triggers may have had others."""
+        """Runs one kind of statement, and returns refusals for the rows on which it missed its effect.
+
+        Triggers may still have had other effects.
+        """
         refusals: Refused = {}
         for narrow, group in self.narrowed(rows):
             refusals |= Statements._apply(narrow, connection, verb, group)
@@ -304,12 +310,12 @@ class Statements:
             present = [row for row in rows if row.key not in refusals]
             wrong = self.differing(connection, [row.cells for row in present])
             if wrong and len(rows) > 1 and self.traits.interferes:
-                raise Rejected(skipped)  # only fewer rows show which are skipped, and which changed
+                raise Rejected(skipped)  # only a smaller batch shows which were skipped or changed
             refusals |= {present[at].key: skipped for at in wrong}
         return refusals
 
     def _misspelled(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
-        """The keys that a column, or the row that equals them, spells differently."""
+        """Returns refusals for the keys that a column, or an equal existing row, spells differently."""
         dialect, refusals = self._dialect, {}
         keys = [row.cells[: len(self._keys)] for row in rows]
         for at, key in enumerate(self._keys):

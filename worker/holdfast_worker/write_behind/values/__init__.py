@@ -1,1 +1,1 @@
-"""From keys and values to the cells of rows."""
+"""Converts keys and values to the cells of rows."""

@@ -1,7 +1,7 @@
 """Turns a JSON value into what a column stores, or explains why it does not fit.
 
-Databases cut blanks and zones, and take "007" for 7, all without an error. So each value is checked here
-first. Rounding is the database's right: the checks only find out that it will happen.
+Databases drop trailing spaces and time zones, and read "007" as 7, all without an error, so each value is
+checked here first. The database is allowed to round; the checks only detect that it will.
 """
 
 from __future__ import annotations
@@ -57,22 +57,24 @@ class Column(NamedTuple):
     """A column as the database describes it.
 
     Attributes:
-        type: as the database shows it.
-        kind: a name in CONVERTERS.
-        size: the most characters of a text, bits of a number, or digits after the point. None: any.
-        cast: the SQL type that reads its text, without a size. Empty in SQLite.
-        is_required: NOT NULL, and neither a default nor a trigger can fill it.
-        default: the cell for its default, if that is a constant.
-        is_computed: its default is no constant.
-        sequence: the oid of the sequence that gives its default. 0: there is none.
-        primary_place: in the primary key, from 1.
-        is_key_part: it is one of several that get the key.
-        is_doubtful: only the database knows whether it keeps a value.
-        counts_bytes: the size of its text is in bytes.
-        delimiter: between the items of an array.
-        parts: the fields of a composite type, or the type of a range's bounds.
-        orm_kind: in SQLite, the kind that spells values as the ORM that made the column.
-        zone: in which the writer's Django keeps times in SQLite. Empty: none, or several. None: unknown.
+        type: The type as the database displays it.
+        kind: The name of its converter in CONVERTERS.
+        size: The maximum characters of a text, bits of a number, or digits after the point, or None for no
+            limit.
+        cast: The SQL type, without a size, that parses the column's text. It is empty in SQLite.
+        is_required: Whether it is NOT NULL, and neither a default nor a trigger can fill it.
+        default: The cell for its default, if that is a constant.
+        is_computed: Whether it has a default that is not a constant.
+        sequence: The oid of the sequence that gives its default, or 0 if there is none.
+        primary_place: Its position in the primary key, counted from 1.
+        is_key_part: Whether it is one of several columns that hold the key.
+        is_doubtful: Whether only the database can tell if a value is stored unchanged.
+        counts_bytes: Whether the size of its text is in bytes.
+        delimiter: The separator between the items of an array.
+        parts: The fields of a composite type, or the type of a range's bounds.
+        orm_kind: In SQLite, the kind that spells values like the ORM that created the column.
+        zone: The time zone in which the writer's Django keeps times in SQLite. It is empty if there is none
+            or several, and None if it is unknown.
     """
 
     name: str
@@ -101,12 +103,12 @@ class Column(NamedTuple):
 
     @property
     def declared(self) -> str:
-        """Its type, for `exec_driver_sql`."""
+        """The column's type, escaped for `exec_driver_sql`."""
         return self.type.replace("%", "%%")
 
 
 Converter = Callable[[Any, Column, Mapping], Any]
-"""Gets a value other than None, its column, and what the job allows. Raises Misfit."""
+"""A function that converts a non-null value for a column, as the mapping allows, or raises Misfit."""
 
 
 def converter_of(column: Column) -> Converter:
@@ -130,7 +132,10 @@ def _text(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _padded(value: Any, column: Column, job: Mapping) -> str:
-    """Drivers load char(n) padded with spaces, so a value may be written back in that form."""
+    """Converts text for char(n), and refuses trailing spaces unless they pad it to the full width.
+
+    Drivers load char(n) padded, so a value may be written back in that form.
+    """
     if (text := _text(value, column, job)).endswith(" ") and column.size not in (None, len(text)):
         raise Misfit("would lose its trailing spaces")
     return text
@@ -153,7 +158,10 @@ def _bytes(value: Any, _: Column, job: Mapping) -> bytes:
 
 
 def _json(value: Any, _: Column, job: Mapping) -> str:
-    """Some drivers load JSON as its text, which would get more quotes at each save."""
+    """Serializes a value for a JSON column, and refuses a string that itself contains JSON.
+
+    Some drivers load JSON as text, which would gain more quotes at each save.
+    """
     if type(value) is str and value.lstrip().startswith(("{", "[", '"')) and not job.allows("json-strings"):
         with contextlib.suppress(ValueError):
             json_value(value.encode())
@@ -168,14 +176,17 @@ def _boolean(value: Any, *_: Any) -> bool:
 
 
 def _exact(value: Any) -> Decimal:
-    """JSON often has long numbers and money as strings."""
+    """Converts a number or a numeric string to a Decimal.
+
+    JSON often carries long numbers and money as strings.
+    """
     if type(value) in (int, Decimal) or (type(value) is str and _NUMBER.fullmatch(value)):
         return Decimal(value)
     raise Misfit("is not a JSON number")
 
 
 def _decimals(number: Decimal) -> int:
-    """How many digits it needs after the point; negative for multiples of 10."""
+    """Returns how many digits the number needs after the point, which is negative for multiples of 10."""
     _, digits, exponent = number.as_tuple()
     zeros = len(digits) - len(bytes(digits).rstrip(b"\0"))
     return -int(exponent) - zeros if number else -1000
@@ -203,7 +214,10 @@ def _decimal(value: Any, column: Column, _: Mapping) -> str:
 
 
 def _float(value: Any, column: Column, job: Mapping) -> float | str:
-    """A number is not rounded if the stored float has all the digits that were given."""
+    """Converts a number to a float.
+
+    It counts as rounded only if the stored float lacks a digit that was given.
+    """
     number = _exact(value)
     if column.cast and not number and number.is_signed():
         return "-0"  # as a number of JSON it would lose its sign
@@ -321,7 +335,7 @@ def _check_part(literal: str, part: Column, job: Mapping) -> None:
 
 
 def _number(value: Any, column: Column, job: Mapping) -> Any:
-    """SQLite has only integers and floats."""
+    """Converts a number to an integer if it is one, or else a float, because SQLite has no decimals."""
     number = _exact(value)
     if _decimals(number) <= 0 and -(1 << 63) <= number < 1 << 63:
         return int(number)
@@ -339,7 +353,10 @@ def _untyped(value: Any, column: Column, job: Mapping) -> Any:
 
 
 def _loose(value: Any, column: Column, job: Mapping) -> Any:
-    """In a column whose type it does not know, SQLite turns text into a number if it can."""
+    """Converts a value for a column type that SQLite does not know.
+
+    In such a column SQLite turns text into a number if it can, so text that would change is refused.
+    """
     is_number = type(value) is str and _NUMBER_TO_SQLITE.fullmatch(value)
     if is_number and not (len(value) < 19 and value.isdigit() and str(int(value)) == value):
         raise Misfit("would be turned into a number; declare the column as TEXT")
@@ -356,7 +373,7 @@ def _hex_uuid(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
-    """Django stores a time in the zone of its connection, without an offset."""
+    """Formats a time as Django stores it: in the zone of its connection, without an offset."""
     moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
     _time(value, column._replace(kind="timestamptz" if moment.tzinfo else "timestamp"), job)
     if moment.tzinfo is None:
@@ -377,7 +394,7 @@ def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _sqlalchemy_time(value: Any, column: Column, job: Mapping) -> str:
-    """SQLAlchemy stores a time with six digits after the point, and without a zone."""
+    """Formats a time as SQLAlchemy stores it: with six fractional digits, and without a zone."""
     if column.kind.endswith("datetime"):
         moment = datetime.fromisoformat(_time(value, column._replace(kind="timestamp"), job))
         return moment.replace(tzinfo=None).isoformat(" ", "microseconds")

@@ -26,7 +26,7 @@ _ATTRIBUTES: Final = """
     WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 _CONSTANT: Final = re.compile(r"(?i)([+-]?[\d.]+|true|false|null|x?'([^']|'')*')(::[^()']+(\([\d,]+\))?)?")
-# By to_jsonb, because servers before version 14 have no rngmultitypid.
+# The query uses to_jsonb because servers before version 14 have no rngmultitypid.
 _TYPE: Final = """
     SELECT format_type(t.oid, %s) AS shown, quote_ident(nspname) || '.' || quote_ident(typname) AS name,
         CASE WHEN nspname = 'pg_catalog' OR typname = 'citext' THEN typname END AS known,
@@ -69,7 +69,7 @@ _KINDS_OF_SQLALCHEMY: Final = {
 
 
 def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool = False) -> list[Column]:
-    """The columns of a table, or the fields of a composite type."""
+    """Returns the columns of a table, or the fields of a composite type."""
     attributes = connection.exec_driver_sql(_ATTRIBUTES, (relation,)).all()
     used = {(row.atttypid, row.atttypmod) for row in attributes}
     types = {each: _type(connection, *each, is_nested) for each in used}
@@ -83,7 +83,7 @@ def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool 
 
 
 def _with_default(connection: sql.Connection, column: Column, default: str | None) -> Column:
-    """Adds what the column gets by default. default: the SQL of that expression."""
+    """Returns the column with its default filled in, given the default's SQL expression."""
     if default is None:
         return column
     if not _CONSTANT.fullmatch(default):
@@ -95,7 +95,10 @@ def _with_default(connection: sql.Connection, column: Column, default: str | Non
 
 
 def _type(connection: sql.Connection, oid: int, modifier: int, is_nested: bool) -> Column:
-    """is_nested: it is read as a part of another type's text, so no cast applies to it."""
+    """Describes a PostgreSQL type as an unnamed Column.
+
+    `is_nested` means that the type is parsed as part of another type's text, so no cast applies to it.
+    """
     found = connection.exec_driver_sql(_TYPE, (modifier, oid)).one()
     own = Column("", found.shown, "other", cast=found.name.replace("%", "%%"), delimiter=found.typdelim)
     if found.typtype == "d":
@@ -135,7 +138,7 @@ def _base(own: Column, found: Any, modifier: int, is_nested: bool) -> Column:
 def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
     query = 'SELECT name, type, "notnull", pk, dflt_value FROM pragma_table_info(?)'
     found = connection.exec_driver_sql(query, (table,)).all()
-    tables = connection.exec_driver_sql("PRAGMA main.table_list")  # unknown where STRICT is
+    tables = connection.exec_driver_sql("PRAGMA main.table_list")  # versions without STRICT lack this too
     is_strict = tables.returns_rows and any(row.name == table and row.strict for row in tables.all())
     has_one_key = sum(bool(row.pk) for row in found) == 1
     columns = []
@@ -154,7 +157,10 @@ def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
 
 
 def _orm_kind(column: Column, definition: str, has_django: bool) -> str:
-    """SQLite compares these as text, so an ORM finds only its own spelling."""
+    """Returns the converter that matches the ORM which created the column, or an empty string.
+
+    SQLite compares these values as text, so an ORM finds only its own spelling.
+    """
     if column.type.lower() == "char(32)":  # also SQLAlchemy's
         return "hex uuid"
     if f'(JSON_VALID("{column.name}") OR "{column.name}" IS NULL)' in definition:

@@ -24,12 +24,12 @@ _LATEST: Final = 1 << 62
 
 
 class Patch(NamedTuple):
-    """Writes to a row. Paths begin with one of DEVICE_FIELDS.
+    """A set of writes to a device's row. Paths begin with one of DEVICE_FIELDS.
 
     Attributes:
-        values: of the whole document.
-        written: the paths at which the row gets what `values` has, even if that is nothing.
-        objects: the paths at which the row gets an empty object, unless it has an object.
+        values: The values of the whole document.
+        written: The paths at which the row gets what `values` has, even if that is nothing.
+        objects: The paths at which the row gets an empty object, unless it already has an object.
     """
 
     values: Json
@@ -43,7 +43,10 @@ class Patch(NamedTuple):
         return any(each[: len(path)] == path for each in (*self.written, *self.objects))
 
     def merged(self, path: Path, stored: Any) -> Json | None:
-        """What a column for this path gets if the patch reaches into it. It may change `stored`."""
+        """Merges the patch into the `stored` value of the column for this path, and returns the result.
+
+        It may modify `stored`.
+        """
         result = stored if type(stored) is dict else {}
         for each in sorted(each for each in self.written | self.objects if each[: len(path)] == path):
             inside, value = each[len(path) :], patches.at(self.values, each)
@@ -60,12 +63,12 @@ class Patch(NamedTuple):
 
 
 class DeviceWrites(NamedTuple):
-    """What a change of a document does to its row.
+    """The effect of a document's change on its row.
 
     Attributes:
-        update: for a row that exists.
-        insert: for one that does not. None: it stays missing.
-        initial: the settings that were written on condition that the device had none.
+        update: The patch to apply if the row exists.
+        insert: The patch to apply if the row does not exist, or None to leave it missing.
+        initial: The settings that were written on condition that the device had none.
     """
 
     update: Patch
@@ -74,7 +77,7 @@ class DeviceWrites(NamedTuple):
 
 
 def writes_of(change: Change, *, with_delta: bool) -> DeviceWrites:
-    """Raises Misfit."""
+    """Works out what a change writes to its row. Raises Misfit if the value is not a device document."""
     value = change.value or b""
     try:
         document = Document(change.key.decode(errors="replace"), value, _LATEST, 0)
@@ -120,7 +123,10 @@ def _values(document: Document, with_delta: bool) -> Json:
 
 
 def _revisions(document: Document) -> tuple[dict[Path, int], list[tuple[Path, int]]]:
-    """Of the fields, and of the deleted or replaced paths. It leaves out what has come from the table."""
+    """Returns the revisions of the fields, and of the deleted or replaced paths.
+
+    Settings that came from the table are left out.
+    """
     record, fields = document.record, list[tuple[Path, int]]()
     erased = [(patches.path_of(each.path), each.revision) for each in record.intents.erasures]
     for name in SECTIONS:
@@ -144,7 +150,7 @@ def _object_at(root: Json, path: Path) -> Json:
 
 
 def _in_order_of(model: Any, value: Json) -> Json:
-    """So a column that has only what the document has also gets the same text."""
+    """Orders the fields of `value` like `model`, so that equal content also gives the same text."""
     if type(model) is not dict:
         return value
     return {

@@ -13,7 +13,7 @@ import msgspec
 from holdfast._shared.row_json import AS_BASE64, AS_TEXT, UNLOADED
 
 MISSING: Final = object()
-"""In place of a field. Inside a column of JSON it is null."""
+"""The placeholder for an absent field. Inside a JSON column it becomes null."""
 _DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
 _ENCODER: Final = msgspec.json.Encoder(
     decimal_format="number", enc_hook=lambda marked: None if marked is MISSING else marked.text
@@ -23,7 +23,7 @@ _BASE64, _TEXT, _UNLOADED = (secrets.token_hex(16) for _ in range(3))
 
 
 class Marked:
-    """A string that encodes `data`. Raises ValueError."""
+    """A JSON string that is marked as encoding the bytes `data`. Invalid base64 raises ValueError."""
 
     def __init__(self, text: str, *, is_base64: bool) -> None:
         self.text, self.is_base64 = text, is_base64
@@ -31,7 +31,7 @@ class Marked:
 
 
 def from_base64(text: str) -> bytes:
-    """In either alphabet. Raises ValueError."""
+    """Decodes standard or URL-safe base64, or raises ValueError."""
     return base64.b64decode(text.replace("-", "+").replace("_", "/"), validate=True)
 
 
@@ -40,13 +40,13 @@ def json_text(value: Any) -> str:
 
 
 def python_json_text(value: Any) -> str:
-    """With the blanks and escapes of `json.dumps`."""
+    """Serializes a value with the spacing and escapes of `json.dumps`."""
     text = msgspec.json.format(json_text(value), indent=0)
     return re.sub(r"[^ -~]+", lambda found: json.dumps(found[0])[1:-1], text)
 
 
 def json_value(data: bytes) -> Any:
-    """Raises ValueError."""
+    """Parses JSON with exact decimals and the marks of `row_json`, or raises ValueError."""
     try:
         if data.find(b"\r") < 0:
             return _DECODER.decode(data)

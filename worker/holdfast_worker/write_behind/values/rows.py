@@ -39,14 +39,17 @@ _DOCUMENT: Final = (PLAIN, DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)
 _BAD_ESCAPE: Final = re.compile(rb"%(?!2F|25)")
 _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose", "hex uuid")
-"""These kinds of columns get a whole value as it is. Others get what it means as JSON."""
+"""The kinds of columns that store a whole value verbatim. Other kinds parse it as JSON."""
 _TAKE_LITERALS: Final = ("exact", "other", "range")
-"""These also get it as it is, unless it is a string of JSON or null."""
+"""The kinds of columns that store a whole value verbatim unless it is a JSON string or null."""
 _STRICT: Final = Mapping("", accepts=())
 
 
 class Default(NamedTuple):
-    """A field that is at its class's default. at: the index of its cell. inside: its path in that cell."""
+    """A field that has its class's default value.
+
+    `at` is the index of its cell, and `inside` is its path within that cell.
+    """
 
     at: int
     field: FieldPath
@@ -54,13 +57,14 @@ class Default(NamedTuple):
 
 
 class Inexact(list[Any]):
-    """The cells of a value from which its row may differ.
+    """The cells of a value from which its stored row may differ.
 
     Attributes:
-        missing: the paths of the fields that it lacks, by the index of their cell. No statement names those.
-        defaults: the fields that a loader may have left out.
-        rounded: the names of the columns that will round.
-        is_loaded: a missing field may be one that a loader has left out.
+        missing: The paths of the fields that the value lacks, by cell index. No statement names their
+            columns.
+        defaults: The fields that a loader may have left out.
+        rounded: The names of the columns that will round their values.
+        is_loaded: Whether a missing field may be one that a loader has left out.
     """
 
     missing: dict[int, FieldPath]
@@ -70,10 +74,10 @@ class Inexact(list[Any]):
 
 
 class Rows:
-    """The rows of one table, for as long as its columns stay as they are.
+    """Builds the rows of one table, for as long as its columns stay unchanged.
 
     Attributes:
-        unsafe: what a job risks because it is older than `Mapping.accepts`.
+        unsafe: Warnings about the risks that a job runs because it predates `Mapping.accepts`.
     """
 
     def __init__(
@@ -98,7 +102,10 @@ class Rows:
         ]
 
     def key_cells(self, key: bytes) -> list[Any]:
-        """Raises Misfit if no row can have this key. The database checks that it keeps the spelling."""
+        """Returns the cells of a key, or raises Misfit if no row can have it.
+
+        The database checks later that the key keeps its spelling.
+        """
         name = key[len(self._skipped) :]
         if len(self._keys) == 1:
             return [_key_cell(name, self._keys[0])]
@@ -109,12 +116,12 @@ class Rows:
         return list(map(_key_cell, map(unquote_to_bytes, parts), self._keys))
 
     def key_of(self, cells: Sequence[str | bytes]) -> bytes:
-        """The reverse of `key_cells`."""
+        """Rebuilds a key from its cells, as the inverse of `key_cells`."""
         parts = [cell.encode() if isinstance(cell, str) else cell for cell in cells]
         return self._skipped + (joined_key(parts) if len(parts) > 1 else parts[0])
 
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
-        """The cells of the key, followed by one for each source. Raises Misfit."""
+        """Returns the cells of the key, followed by one for each source, or raises Misfit."""
         cells, missing, rounded = self.key_cells(key), {}, list[str]()
         value, zone = split_zone(value)
         root = _object(value) if self._fields else {}
@@ -144,11 +151,11 @@ class Rows:
         return found
 
     def device(self, change: Change) -> DeviceWrites:
-        """Raises Misfit."""
+        """Returns what a device's change writes to its row, or raises Misfit."""
         return writes_of(change, with_delta=("delta",) in self._fields)
 
     def patched(self, key: bytes, patch: Patch, stored: Sequence[Any] | None) -> Inexact:
-        """As `cells`, for a device. stored: its row, from `Statements.texts`."""
+        """Returns a device's cells after applying the patch to its `stored` row from `Statements.texts`."""
         cells = Inexact(self.key_cells(key))
         cells.missing, cells.defaults, cells.rounded, cells.is_loaded = {}, [], [], False
         for at, (path, column, convert) in enumerate(self._targets, len(cells)):
@@ -177,7 +184,10 @@ class Rows:
             raise _misfit(column, f"{'the value' if type(given) is bytes else shown(given)} {why}") from None
 
     def _defaults(self, value: bytes, cells: list[Any]) -> list[Default]:
-        """The fields that `Cached` has marked as defaults. A cell that is None counts as missing instead."""
+        """Returns the fields that `Cached` has marked as defaults.
+
+        A cell that is None counts as missing instead.
+        """
         try:
             marked = defaults_in(value)
         except (ValueError, RecursionError):  # not from `Cached`
@@ -215,7 +225,10 @@ class Rows:
     def _check_spelling(
         self, fields: dict[str, Any], path: tuple[str, ...], depth: int, column: Column
     ) -> None:
-        """`createdAt` for `created_at` is a mistake, also where the column is still empty."""
+        """Raises Misfit if a missing field is present in another spelling.
+
+        `createdAt` for `created_at` is a mistake even where the column is still empty.
+        """
         wanted = _letters(path[depth])
         for name in fields:
             if _letters(name) == wanted and (*path[:depth], name) not in self._fields:
@@ -302,7 +315,7 @@ def _parsed(data: bytes) -> Any:
 
 
 def _stored_json(cell: object) -> Any:
-    """None if a column holds no JSON."""
+    """Parses a stored cell as JSON, or returns None if it is not JSON."""
     with contextlib.suppress(ValueError):
         if isinstance(cell, str | bytes):
             return json_value((cell.encode() if isinstance(cell, str) else cell).replace(b"\r", b" "))
