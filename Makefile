@@ -147,7 +147,7 @@ example-regions: setup #: fail over between two regions 50 ms apart by the runbo
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
 outages: setup #: compare Holdfast and Redis under Django, FastAPI and Flask during cache outages, about 11 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
-bench: setup #: benchmark against etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=mission,secured,...; ARGS=--help)
+bench: setup #: benchmark against etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup #: measure scaling curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)

@@ -1,7 +1,7 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row.
 
-    python -m bench                           all rows, the mission's load first; writes .cache/bench
-    python -m bench --rows mission,put-256    some rows. `mission`: all rows that start with it
+    python -m bench                           all rows, the standard load first; writes .cache/bench
+    python -m bench --rows standard,put-256    some rows. `standard`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
     python -m bench --before 0.5.0            compares with a version or commit instead of the peers
 
@@ -37,9 +37,9 @@ from bench import (
     idle_row,
     machine,
     million_rows,
-    mission_rows,
     near_rows,
     rate_rows,
+    standard_rows,
 )
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
@@ -54,7 +54,7 @@ SINGLE: dict[str, Measuring] = {
     **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
-    **dict.fromkeys(mission_rows.ROWS, mission_rows.beside_peers),
+    **dict.fromkeys(standard_rows.ROWS, standard_rows.beside_peers),
     **dict.fromkeys(near_rows.ROWS, near_rows.beside_peers),
     **dict.fromkeys(growth_rows.SHARDED, growth_rows.more_shards),
     **dict.fromkeys(growth_rows.NODES, growth_rows.more_nodes),
@@ -186,7 +186,7 @@ def main() -> None:
             return
         results = measured(bench, options.rows)
     except PeerAbsentError as problem:
-        sys.exit(f"{problem}. The rows of the mission's load need it: choose others with --rows")
+        sys.exit(f"{problem}. The rows of the standard load need it: choose others with --rows")
     finally:
         shutil.rmtree(place, ignore_errors=True)
     facts["how"] = {

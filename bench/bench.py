@@ -82,8 +82,10 @@ class Bench:
             yield side
 
     @contextmanager
-    def for_mission(self, setup: Setup, environment: dict[str, str] | None = None) -> Iterator[Holdfast]:
-        with self._home() as home, holdfast_side.for_mission(home, setup, environment) as side:
+    def for_standard_load(
+        self, setup: Setup, environment: dict[str, str] | None = None
+    ) -> Iterator[Holdfast]:
+        with self._home() as home, holdfast_side.for_standard_load(home, setup, environment) as side:
             yield side
 
     @contextmanager

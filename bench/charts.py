@@ -15,13 +15,13 @@ from bench.spread import shown
 
 BETTER, WORSE = "tab:blue", "tab:orange"
 LATENCY_ROWS = {
-    "mission-r1000": ("Holdfast", "etcd"),
+    "standard-r1000": ("Holdfast", "etcd"),
     "put-256": ("Holdfast", "etcd"),
     "lget-256": ("Holdfast", "etcd"),
 }
 NAMES = {
-    ("mission-r1000", "Holdfast"): "get, 1000 calls a second",
-    ("mission-r1000", "etcd"): "etcd get, 1000 calls a second",
+    ("standard-r1000", "Holdfast"): "get, 1000 calls a second",
+    ("standard-r1000", "etcd"): "etcd get, 1000 calls a second",
     ("put-256", "Holdfast"): "put, 256 callers",
     ("put-256", "etcd"): "etcd put",
     ("lget-256", "Holdfast"): "linearizable get, 256",

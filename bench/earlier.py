@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from holdfast_chaos.cluster import releases
 
-from bench import go_driver, growth_rows, mission_rows, spread, turns
+from bench import go_driver, growth_rows, spread, standard_rows, turns
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
@@ -37,8 +37,8 @@ class SdkSetup(NamedTuple):
 
 def _loads() -> dict[Setup | SdkSetup, dict[str, Load | GoLoad]]:
     made: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {}
-    for name in mission_rows.in_order_of_loads([*mission_rows.ROWS]):
-        row = mission_rows.ROWS[name]
+    for name in standard_rows.in_order_of_loads([*standard_rows.ROWS]):
+        row = standard_rows.ROWS[name]
         made.setdefault(row.variant.setup, {})[name] = row.go_load
     made[SdkSetup(1)] = {name: pairing.load for name, pairing in PAIRINGS.items()}
     made[SdkSetup(growth_rows.SHARDS)] = {**growth_rows.SHARDED}
@@ -54,7 +54,7 @@ def started(
     bench: Bench, setup: Setup | SdkSetup, environment: dict[str, str] | None = None
 ) -> AbstractContextManager[Holdfast]:
     if isinstance(setup, Setup):
-        return bench.for_mission(setup, environment)
+        return bench.for_standard_load(setup, environment)
     return bench.ours(splits=cuts(setup.shards, Load("put", "")), environment=environment)
 
 
@@ -66,7 +66,7 @@ def environment_of(release: str, folder: Path) -> dict[str, str]:
 
 def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]:
     """The runs of both SIDES for each row. Raises PeerAbsentError if a row needs Go and it is missing."""
-    if any(row in mission_rows.ROWS for row in rows):
+    if any(row in standard_rows.ROWS for row in rows):
         go_driver.built()
     environment = environment_of(release, bench.folder / "before")
     found: dict[str, Runs] = {}

@@ -24,7 +24,7 @@ METHOD = (
     " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
     " the rounds, with its 95 % confidence interval."
     " Open loads measure latency from the time at"
-    " which a request was due. One Go program makes the mission's load, and calls etcd and Redis through"
+    " which a request was due. One Go program makes the standard load, and calls etcd and Redis through"
     " their Go clients. Redis is one process without disk or replicas. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
 )

@@ -30,7 +30,7 @@ class GoLoad(NamedTuple):
     """A load of goload. The fields after the first are its flags.
 
     Attributes:
-        client: one of `mission_rows.CLIENTS` for Holdfast; etcd; redis.
+        client: one of `standard_rows.CLIENTS` for Holdfast; etcd; redis.
         callers: each has one call under way. Not used with a rate.
         rate: calls a second, at random times.
         put_share: the share of the calls that are puts. The others are gets.

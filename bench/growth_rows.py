@@ -11,9 +11,9 @@ from bench.cuts import cuts
 from bench.driving import Run
 from bench.go_driver import GoLoad
 from bench.load import Load
-from bench.mission_rows import PUT_SHARE
 from bench.rate_rows import PAIRINGS, notes
 from bench.result import RowResult, cpu_medians, measure
+from bench.standard_rows import PUT_SHARE
 from bench.turns import Entry
 
 SHARDS = 64

@@ -27,7 +27,7 @@ from tests.integration.secured_cluster import SecuredCluster
 REST_WITHIN_S = 120
 CALM_S = 5.0
 PAUSED = ("split-by-size", "split-by-load", "merge")
-NAMESPACE = "mission"
+NAMESPACE = "standard"
 FIRST_REST_S = 3.0
 """Calls are slower in the first seconds of a namespace, which would count against the first row."""
 TTL = "1h"
@@ -35,7 +35,7 @@ TTL = "1h"
 
 
 class Setup(NamedTuple):
-    """A cluster for the mission's load, with a hashed namespace.
+    """A cluster for the standard load, with a hashed namespace.
 
     is_secured: calls have mutual TLS and the token of a user who is no admin, and keys have a time to live.
     """
@@ -164,7 +164,9 @@ def running(
 
 
 @contextmanager
-def for_mission(home: Path, setup: Setup, environment: dict[str, str] | None = None) -> Iterator[Holdfast]:
+def for_standard_load(
+    home: Path, setup: Setup, environment: dict[str, str] | None = None
+) -> Iterator[Holdfast]:
     """Runs a fresh cluster whose planner is paused, and stops it at the end. environment: for its nodes."""
     flags: dict[str, object] = {"namespace": NAMESPACE}
     create = f"namespace create {NAMESPACE} --hashed --shards {setup.shards}"

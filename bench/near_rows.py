@@ -14,9 +14,9 @@ from bench import machine, redis_side, turns
 from bench.bench import Bench
 from bench.go_driver import GoLoad
 from bench.holdfast_side import Setup
-from bench.mission_rows import FIGURES, KEYS, PUT_SHARE
 from bench.rate_rows import MANY, notes
 from bench.result import RowResult, measure
+from bench.standard_rows import FIGURES, KEYS, PUT_SHARE
 
 _STANDARD = GoLoad("", MANY, put_share=PUT_SHARE, keys=KEYS)
 ROWS = {
@@ -35,7 +35,7 @@ def beside_peers(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
 
 def _runs(bench: Bench, load: GoLoad) -> turns.Runs:
     sides = [
-        (partial(bench.for_mission, Setup()), ["near", "near-values", "package"]),
+        (partial(bench.for_standard_load, Setup()), ["near", "near-values", "package"]),
         (bench.etcd, ["etcd"]),
     ]
     if redis_side.is_installed():

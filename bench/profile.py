@@ -1,4 +1,4 @@
-"""Where the CPU of a row goes: `python -m bench.profile put-256 mission-c256`. Needs py-spy.
+"""Where the CPU of a row goes: `python -m bench.profile put-256 standard-c256`. Needs py-spy.
 
 Prints the share of each folder and function, without the functions that it calls: in all nodes together, and
 in the SDK. A system call counts for its caller.

@@ -1,8 +1,8 @@
-"""Publishes the mission's load: `python -m bench.readme_chart RESULTS.json ...`.
+"""Publishes the standard load: `python -m bench.readme_chart RESULTS.json ...`.
 
 From the result files of `make bench`, it writes the table in docs/measurements.md and draws the README's
-chart. Together the files must have every row of `ROWS=mission`, with Redis. The chart shows these, and the
-table also the other rows of mission_rows.py that the files have. Of a row that several have, the last counts.
+chart. Together the files must have every row of `ROWS=standard`, with Redis. The chart shows these, and the
+table also the other rows of standard_rows.py that the files have. Later files override earlier ones.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from bench import plots
-from bench.mission_rows import MISSION, ROWS, Variant, beside_redis
 from bench.spread import shown
+from bench.standard_rows import ROWS, STANDARD, Variant, beside_redis
 
 DOCS = Path(__file__).parents[1] / "docs"
 TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.*\n)+")
 COLOURS = ("#2f6fdb", "#7d8590", "#c5cad1")
 """Of Holdfast, etcd and Redis."""
 COLUMNS = 3
-TAIL_LATENCY = ("mission-r1000", "p99")
+TAIL_LATENCY = ("standard-r1000", "p99")
 """The one figure that is published besides the main figure of each row."""
 CAPTION = (
     "Each system through its Go client, on one machine with the load. Redis is one process without a disk.\n"
@@ -76,7 +76,7 @@ def read(documents: Sequence[Mapping[str, Any]]) -> Results:
     found = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
     lines = [line for name in ROWS if name in found for line in _lines_of(found[name])]
     complete = {line.row for line in lines if line.of_redis}
-    if missing := [row for row in MISSION if row not in complete]:
+    if missing := [row for row in STANDARD if row not in complete]:
         raise ValueError(
             f"the results lack {', '.join(missing)} beside both peers: measure them, and name that file too"
         )
@@ -118,7 +118,7 @@ def _cells(line: Line) -> list[str]:
 
 def drawn(results: Results) -> Figure:
     """A panel for each figure. It has a white background, so it is readable on a dark page too."""
-    lines = sorted((line for line in results.lines if line.row in MISSION), key=lambda line: line.is_rate)
+    lines = sorted((line for line in results.lines if line.row in STANDARD), key=lambda line: line.is_rate)
     rows = math.ceil(len(lines) / COLUMNS)
     figure = Figure(figsize=(10, 1.2 + 1.35 * rows), layout="constrained", facecolor="white")
     figure.get_layout_engine().set(h_pad=0.1, w_pad=0.08)
@@ -143,7 +143,7 @@ def _draw_panel(axes: Axes, line: Line, systems: Sequence[str]) -> None:
 
 def main(files: Sequence[str], docs: Path = DOCS) -> None:
     if not files:
-        sys.exit("name a result file of `make bench ROWS=mission`, such as .cache/bench/latest.json")
+        sys.exit("name a result file of `make bench ROWS=standard`, such as .cache/bench/latest.json")
     try:
         results = read([json.loads(Path(file).read_text()) for file in files])
     except (OSError, ValueError) as problem:

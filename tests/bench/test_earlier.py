@@ -51,9 +51,9 @@ def test_the_cpu_of_goload_does_not_dilute_that_of_the_nodes():
     unary = {"now": [run(1, 20, 500, is_sdk=False)], "before": [run(1, 10, 500, is_sdk=False)]}
     sdk = {"now": [run(1, 10, 10)], "before": [run(1, 10, 10)]}
 
-    lines = earlier.table({"mission-c1": unary, "lget-1": sdk})
+    lines = earlier.table({"standard-c1": unary, "lget-1": sdk})
 
-    shown = [cells(lines, row)["CPU per operation"] for row in ("mission-c1", "all rows")]
+    shown = [cells(lines, row)["CPU per operation"] for row in ("standard-c1", "all rows")]
     assert shown == ["2.000 ± ? ~", "1.414 ± ? ~"]
 
 

@@ -12,8 +12,8 @@ def shown(rows):
     return [RowResult(row, []) for row in rows]
 
 
-def test_the_device_rows_come_first_and_then_the_missions_load_on_keys():
-    assert options_of([]).rows[:13] == options_of(["--rows", "devices,desired,reporting,mission"]).rows
+def test_the_device_rows_come_first_and_then_the_standard_load_on_keys():
+    assert options_of([]).rows[:13] == options_of(["--rows", "devices,desired,reporting,standard"]).rows
 
 
 def test_only_a_complete_run_is_published():
@@ -43,7 +43,7 @@ def test_an_unknown_row_is_refused():
 def test_the_start_of_a_name_selects_its_rows():
     """Up to a hyphen. A whole name selects only its row."""
     assert options_of(["--rows", "leases,put-1"]).rows == ["leases-c1", "leases-c256g", "put-1"]
-    assert options_of(["--rows", "mission-c256"]).rows == ["mission-c256"]
+    assert options_of(["--rows", "standard-c256"]).rows == ["standard-c256"]
 
 
 def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):

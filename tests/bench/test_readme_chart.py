@@ -9,7 +9,7 @@ from array import array
 
 import pytest
 
-from bench import evidence, mission_rows, readme_chart
+from bench import evidence, readme_chart, standard_rows
 from bench.driving import Run
 from bench.readme_chart import DOCS, TABLE
 
@@ -20,12 +20,12 @@ def run(rate: int, ms: float) -> list[Run]:
     return [Run(rate, 0, 1.0, array("d", [ms / 1000]), {"server": 1500 / rate}, [])]
 
 
-def result_file(folder, rows=tuple(mission_rows.ROWS), etcd="9.8.7", *, has_redis=True) -> str:
+def result_file(folder, rows=tuple(standard_rows.ROWS), etcd="9.8.7", *, has_redis=True) -> str:
     """In every row Holdfast has three times etcd's rate and twice its latency."""
-    runs = {str(row.variant): run(300, 2) for row in mission_rows.ROWS.values()}
+    runs = {str(row.variant): run(300, 2) for row in standard_rows.ROWS.values()}
     runs |= {"etcd": run(100, 1), "Redis": run(900, 0.1) if has_redis else []}
     latest = evidence.Latest({"versions": {"etcd": etcd, "redis": "6.5.4"}}, folder)
-    latest.keep([mission_rows.result(row, runs) for row in rows])
+    latest.keep([standard_rows.result(row, runs) for row in rows])
     return str(folder / "latest.json")
 
 
@@ -50,7 +50,7 @@ def test_the_chart_has_the_figures_of_the_measurements():
     assert in_chart == {cell for cell in (*head, *charted) if re.fullmatch(FIGURE, cell)}
 
 
-def test_every_load_of_the_mission_is_drawn_beside_both_peers_even_if_holdfast_is_slower(tmp_path):
+def test_every_standard_load_is_drawn_beside_both_peers_even_if_holdfast_is_slower(tmp_path):
     """The table has the other families too."""
     (tmp_path / "images").mkdir()
     shutil.copy(DOCS / "measurements.md", tmp_path)
@@ -59,8 +59,8 @@ def test_every_load_of_the_mission_is_drawn_beside_both_peers_even_if_holdfast_i
 
     head, _, *lines = table_of(tmp_path)
     rows = {line[0].strip("`"): line[1:] for line in lines}
-    assert (head[2:5], [*rows]) == (["Holdfast", "etcd 9.8.7", "Redis 6.5.4"], [*mission_rows.ROWS])
-    assert rows["mission-c1p"] == [
+    assert (head[2:5], [*rows]) == (["Holdfast", "etcd 9.8.7", "Redis 6.5.4"], [*standard_rows.ROWS])
+    assert rows["standard-c1p"] == [
         "one caller, only puts: put p50", "2 ms", "1 ms", "0.1 ms",
         "2.00 (2.00 to 2.00)", "5 / 15",
     ]  # fmt: skip
@@ -73,8 +73,8 @@ def test_every_load_of_the_mission_is_drawn_beside_both_peers_even_if_holdfast_i
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        ([{"rows": [*mission_rows.MISSION][1:]}], "lack mission-c1 beside"),
-        ([{"has_redis": False}], "lack mission-c1, mission-r1000,"),
+        ([{"rows": [*standard_rows.STANDARD][1:]}], "lack standard-c1 beside"),
+        ([{"has_redis": False}], "lack standard-c1, standard-r1000,"),
         ([{}, {"etcd": "1.2.3"}], "of etcd 1.2.3 and 9.8.7"),
     ],
 )

@@ -1,4 +1,4 @@
-"""What the rows of the mission's load compare, and how they evaluate their runs."""
+"""What the rows of the standard load compare, and how they evaluate their runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from bench import mission_rows, redis_side
+from bench import redis_side, standard_rows
 from bench.driving import Run
 from bench.result import measure
 from bench.turns import elections
@@ -24,7 +24,7 @@ def ratios(result) -> dict[str, float]:
 
 
 def test_rows_with_the_same_load_share_their_peers_and_puts_come_last():
-    loads = mission_rows.entries(["mission-c256p", "one-shard-c1", "mission-c1", "stream-c256g"])
+    loads = standard_rows.entries(["standard-c256p", "one-shard-c1", "standard-c1", "stream-c256g"])
 
     assert [(load, set(entries)) for load, entries in loads.items()] == [
         ("c1", {PLAIN, "Go package, 1 shard", "etcd", "Redis"}),
@@ -34,15 +34,15 @@ def test_rows_with_the_same_load_share_their_peers_and_puts_come_last():
 
 
 def test_all_sides_of_a_row_get_the_same_load():
-    for entries in mission_rows.entries([*mission_rows.ROWS]).values():
+    for entries in standard_rows.entries([*standard_rows.ROWS]).values():
         assert len({entry.load._replace(client="") for entry in entries.values()}) == 1
 
 
 def test_a_secured_row_is_compared_with_the_plain_cluster():
     """Also if the plain row was not asked for."""
-    assert set(mission_rows.entries(["secured-c256"])["c256"]) == {SECURED, PLAIN}
+    assert set(standard_rows.entries(["secured-c256"])["c256"]) == {SECURED, PLAIN}
 
-    result = mission_rows.result("secured-c256", {SECURED: [run(79)], PLAIN: [run(100)], "etcd": [run(1)]})
+    result = standard_rows.result("secured-c256", {SECURED: [run(79)], PLAIN: [run(100)], "etcd": [run(1)]})
 
     assert ratios(result)["rate"] == 0.79
 
@@ -50,7 +50,9 @@ def test_a_secured_row_is_compared_with_the_plain_cluster():
 def test_the_cpu_of_the_servers_is_apart_from_that_of_the_client():
     ours, etcd = run(300, leader=30, follower=20, generator=9), run(100, 2.0, etcd=100, generator=3)
 
-    result = mission_rows.result("mission-c256g", {PLAIN: [ours], "etcd": [etcd], "Redis": [run(600, 0.25)]})
+    result = standard_rows.result(
+        "standard-c256g", {PLAIN: [ours], "etcd": [etcd], "Redis": [run(600, 0.25)]}
+    )
 
     assert ratios(result) == {
         "rate": 3,
@@ -66,7 +68,7 @@ def test_the_cpu_of_the_servers_is_apart_from_that_of_the_client():
 def test_the_puts_among_gets_have_their_own_latencies():
     ours, etcd = (replace(run(100), put_samples=array("d", [seconds])) for seconds in (0.006, 0.002))
 
-    found = ratios(mission_rows.result("mission-r1000", {PLAIN: [ours], "etcd": [etcd], "Redis": []}))
+    found = ratios(standard_rows.result("standard-r1000", {PLAIN: [ours], "etcd": [etcd], "Redis": []}))
 
     assert (found["p50"], found["put p50"]) == (1, 3)
 
@@ -77,14 +79,14 @@ def test_a_row_with_a_failed_call_is_not_shown(side):
     runs = {PLAIN: [run(900)], "etcd": [run(100)], "Redis": [run(100)]}
     runs[side] = [replace(run(900), errors=1, said=[{"errors": 1, "last_error": "wrong value"}])]
 
-    result = mission_rows.result("mission-c256", runs)
+    result = standard_rows.result("standard-c256", runs)
 
     assert result.verdict == "NOT SHOWN: calls have failed"
     assert result.notes[0].endswith("1 requests failed: wrong value")
 
 
 def test_without_redis_a_row_is_still_compared_with_etcd():
-    result = mission_rows.result("mission-c256", {PLAIN: [run(200)], "etcd": [run(100)], "Redis": []})
+    result = standard_rows.result("standard-c256", {PLAIN: [run(200)], "etcd": [run(100)], "Redis": []})
 
     assert (result.verdict, result.notes[-1]) == ("measured", redis_side.ABSENT)
 

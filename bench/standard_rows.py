@@ -1,7 +1,7 @@
-"""The rows of the mission's load: 48 hashed shards, 95 % linearizable gets, 5 % puts, no leases.
+"""The rows of the standard load: 48 hashed shards, 95 % linearizable gets, 5 % puts, no leases.
 
 goload calls each system through the Go client that its users install. A row is named FAMILY-LOAD. The family
-`mission` is that load itself, beside etcd and Redis. Each other family changes the cluster or the client.
+`standard` is that load itself, beside etcd and Redis. Each other family changes the cluster or the client.
 All rows with the same load take turns with one run of etcd.
 """
 
@@ -73,7 +73,7 @@ class Variant(NamedTuple):
         return f"{CLIENTS[self.client]}, {self.setup}"
 
 
-class MissionRow(NamedTuple):
+class StandardRow(NamedTuple):
     """load: its name in LOADS."""
 
     variant: Variant
@@ -98,18 +98,18 @@ class MissionRow(NamedTuple):
         return self.variant == Variant()
 
 
-def _family(name: str, variant: Variant, loads: Sequence[str] = tuple(LOADS)) -> dict[str, MissionRow]:
-    return {f"{name}-{load}": MissionRow(variant, load) for load in loads}
+def _family(name: str, variant: Variant, loads: Sequence[str] = tuple(LOADS)) -> dict[str, StandardRow]:
+    return {f"{name}-{load}": StandardRow(variant, load) for load in loads}
 
 
 _FLEET = Setup(has_devices=True)
 _SECURED = Setup(is_secured=True)
-MISSION = _family("mission", Variant())
+STANDARD = _family("standard", Variant())
 ROWS = {
     **_family("devices", Variant(_FLEET, "devices"), ["c256g", "c256", "c256p"]),
     **_family("desired", Variant(_FLEET, "desired"), ["c256g"]),
     **_family("reporting", Variant(_FLEET, "reporting"), ["c256"]),
-    **MISSION,
+    **STANDARD,
     **_family("stream", Variant(client="stream"), ["c256g"]),
     **_family("unary", Variant(client="stub"), ["c1", "c256g", "c256", "c256p"]),
     **_family("one-shard", Variant(Setup(shards=1))),
@@ -145,7 +145,7 @@ def beside_peers(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     if redis_side.is_installed():
         available[REDIS] = bench.redis
     for row in ROWS.values():
-        available[str(row.variant.setup)] = partial(bench.for_mission, row.variant.setup)
+        available[str(row.variant.setup)] = partial(bench.for_standard_load, row.variant.setup)
     needed = {entry.side for of_load in loads.values() for entry in of_load.values()}
     starts = {side: start for side, start in available.items() if side in needed}
 
