@@ -14,14 +14,18 @@ PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-r
 # The tests start thousands of processes, and each would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
 # Two hashes before its text put a verb into `make`; a hash and a colon only into `make help-all`.
-VERBS = sed -n 's/^\([a-z-]*\):.* $(1) /  make \1	/p' Makefile | expand -t 27
+# A hash and a hyphen describe a variant, which `make help-all` lists below its verb.
+VERBS = sed -n -e 's/^\([a-z-]*\):.* $(1) /  make \1	/p' $(2) Makefile | expand -t 31
+# `make chaos SCENARIO=fleet` runs the command in the variable chaos.fleet. Usage: $(call variant,ARGUMENT,default)
+variant = $(or $($@.$(or $($(1)),$(2))),$(error $(1) must be one of: $(variants)))
+variants = $(sort $(patsubst $@.%,%,$(filter $@.%,$(.VARIABLES))))
 .DEFAULT_GOAL := help
 
 help:
 	@$(call VERBS,##)
 	@echo '`make help-all` lists the other verbs too.'
 help-all:
-	@$(call VERBS,#[#:])
+	@$(call VERBS,#[#:],-e 's/^#- \([^:]*\): /     \1	/p')
 setup: .venv/.ready ## create .venv and install the project with everything the tests need
 run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfast, Ctrl-C stops it)
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
@@ -37,8 +41,6 @@ test-slow: setup .venv/.compiled #: run the tests that `make test` leaves out
 	$(PYTEST) -m slow $(ARGS)
 test-stress: setup #: run the tests in ARGS several times while repeatedly pausing their processes for 0.7 s: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
-test-hosts: setup #: test a rolling restart under load and a drain, on three hosts with three processes each (needs a quiet machine)
-	$(PY) -m pytest tests/integration/rolling_restart.py $(ARGS)
 test-lowest: setup #: run some of the tests with the lowest versions that pyproject.toml permits, and with protobuf 6
 	.ci/lowest
 coverage: setup $(SAFETY) #: measure the branch coverage of raft/ by its unit tests; fails unless the SAFETY modules reach 100 %
@@ -80,14 +82,18 @@ dist: setup #: build the wheel, source package, three client packages, image, ch
 	.ci/dist
 dist-cluster: #: start three nodes from the image in dist/, as the image's user, then put and get a key (root)
 	.ci/dist-cluster
-deploy-systemd: setup #: test `node install` and the units under systemd, in an emulated Debian guest (root, QEMU, mmdebstrap)
-	$(PY) -m tests.engines.systemd
-deploy-docker: setup #: test the image in dist/ and the compose file under Docker, in the same guest (also needs micromamba)
-	$(PY) -m tests.engines.docker
+
+test-deploy: setup #: run the files in deploy/ under the engine that they are written for
+	$(call variant,ENGINE)
+#- ENGINE=systemd: test `node install` and the units under systemd, in an emulated Debian guest (root, QEMU, mmdebstrap)
+test-deploy.systemd = $(PY) -m tests.engines.systemd
+#- ENGINE=docker: test the image in dist/ and the compose file under Docker, in the same guest (also needs micromamba)
+test-deploy.docker = $(PY) -m tests.engines.docker
+#- ENGINE=kubernetes: test the chart and manifests with a real control plane and real nodes (root, micromamba, Go; ARGS=--help)
+test-deploy.kubernetes = $(PY) -m tests.engines.kubernetes $(ARGS)
+
 manifests: setup #: render deploy/kubernetes and the backup CronJob from the Helm chart (helm)
 	$(PY) -m tests.repo.chart
-deploy-kubernetes: setup #: test the chart and manifests with a real control plane and real nodes (root, micromamba, Go; ARGS=--help)
-	$(PY) -m tests.engines.kubernetes $(ARGS)
 vendor: #: download the console's libraries again, in the versions listed in .ci/vendor
 	.ci/vendor
 pictures: setup #: take screenshots of the console on a real cluster, into .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
@@ -104,53 +110,69 @@ virtual: setup #: run whole nodes and the real SDK in virtual time, under seeded
 differential: setup #: compare write-behind with plain SQL on generated programs: SEEDS=200 or FIRST:END, DATABASE=, RESULTS=file
 	$(PY) -m tests.differential --seeds $(or $(SEEDS),200) $(if $(DATABASE),--database $(DATABASE)) \
 	  $(if $(RESULTS),--results $(RESULTS)) $(ARGS)
-chaos: setup #: inject each kind of fault in turn into a real 3-node cluster, as time allows: CHAOS_SECONDS=600, SEED=, OUT=a new folder
-	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) $(if $(CHAOS_RATE),--rate-min $(CHAOS_RATE)) \
-	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-hosts: setup #: kill a node, rotate certificates and CA, and move a node, on three TLS hosts at 1000 operations/s; no call may fail (root)
-	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
-	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
-	  $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-upgrade: setup #: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize, under load; no call may fail
-	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
-	  --in-order --no-errors --deadline 5 --workload counter --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-cache: setup #: test Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
-	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
-chaos-fleet: setup #: test device documents under the same faults plus shard moves, on four nodes: CHAOS_SECONDS=90
-	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
-chaos-time: setup #: test short TTLs and 1 s locks under every fault that does not disturb the clocks: CHAOS_SECONDS=600
-	$(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
-	  --p99-ms 60000 --recovery-ms 10000 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-unary: setup #: test unary calls from stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
-	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --in-flight 8 $(SERVICE_CHAOS)
-chaos-recover: setup #: destroy a majority of the nodes under load and recover, once per seed: SEEDS=50, OUT=a folder to resume in
-	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-write-behind: setup #: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
-	$(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-rollout: setup #: check that a bad rollout to 10 000 devices stops by itself, and that a good one reaches 100 000 despite kills
-	$(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-mqtt: setup #: measure delta latency with 1000 MQTT devices, then restart the broker, bridge and nodes (needs Mosquitto)
-	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-zoo: setup #: check rollouts against the settings that many kinds of MQTT firmware really run: SEEDS=200, OUT=a folder to resume in
-	$(PY) -m holdfast_chaos zoo --seeds $(or $(SEEDS),200) $(if $(OUT),--out $(OUT)) $(ARGS)
+
+chaos: setup #: inject faults into a real cluster under load, and check the outcome; the default is SCENARIO=all
+	$(call variant,SCENARIO,all)
+#- SCENARIO=all: inject each kind of fault in turn into a real 3-node cluster, as time allows: CHAOS_SECONDS=600, SEED=, OUT=a new folder
+chaos.all = $(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) $(if $(CHAOS_RATE),--rate-min $(CHAOS_RATE)) \
+  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=hosts: kill a node, rotate certificates and CA, and move a node, on three TLS hosts at 1000 operations/s; no call may fail (root)
+chaos.hosts = $(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
+  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
+  $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=upgrade: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize, under load; no call may fail
+chaos.upgrade = $(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
+  --in-order --no-errors --deadline 5 --workload counter --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=cache: test Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
+chaos.cache = $(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
+#- SCENARIO=fleet: test device documents under the same faults plus shard moves, on four nodes: CHAOS_SECONDS=90
+chaos.fleet = $(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
+#- SCENARIO=time: test short TTLs and 1 s locks under every fault that does not disturb the clocks: CHAOS_SECONDS=600
+chaos.time = $(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
+  --p99-ms 60000 --recovery-ms 10000 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=unary: test unary calls from stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
+chaos.unary = $(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --in-flight 8 $(SERVICE_CHAOS)
+#- SCENARIO=recover: destroy a majority of the nodes under load and recover, once per seed: SEEDS=50, OUT=a folder to resume in
+chaos.recover = $(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=write-behind: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
+chaos.write-behind = $(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=rollout: check that a bad rollout to 10 000 devices stops by itself, and that a good one reaches 100 000 despite kills
+chaos.rollout = $(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=mqtt: measure delta latency with 1000 MQTT devices, then restart the broker, bridge and nodes (needs Mosquitto)
+chaos.mqtt = $(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=zoo: check rollouts against the settings that many kinds of MQTT firmware really run: SEEDS=200, OUT=a folder to resume in
+chaos.zoo = $(PY) -m holdfast_chaos zoo --seeds $(or $(SEEDS),200) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=rolling-restart: test a rolling restart under load and a drain, on three hosts with three processes each (needs a quiet machine)
+chaos.rolling-restart = $(PY) -m pytest tests/integration/rolling_restart.py $(ARGS)
+#- SCENARIO=growth: add three nodes and drain them again; no write may fail, and the shards must end up balanced (ARGS=--help)
+chaos.growth = $(PY) -m tests.integration.growth $(ARGS)
+#- SCENARIO=reshape-crashes: kill nodes at random moments of splits, merges and moves: SEED= (ARGS=--help)
+chaos.reshape-crashes = $(PY) -m tests.integration.reshape_crashes $(if $(SEED),--seed $(SEED)) $(ARGS)
+
 conformance: setup #: test six gRPC clients directly, with TLS, and through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
 clients: setup #: test the packages and bare stubs under long faults, and measure each package's overhead; prints targets (ARGS=--help)
 	$(PY) -m tests.clients $(ARGS)
 fuzz-http: setup #: validate the OpenAPI file, and fuzz a real node with schemathesis: EXAMPLES=100 per method, SEED=
 	$(PY) -m tests.fuzz.http_api --examples $(or $(EXAMPLES),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
-example: setup #: load an HTTP service on PostgreSQL with and without the cache, and chart the difference
-	$(PY) -m examples.settings_service $(ARGS)
-example-write-behind: setup #: show the same service accepting writes while its database is down, and a worker storing them later
-	$(PY) -m examples.settings_service.write_behind $(ARGS)
-example-regions: setup #: fail over between two regions 50 ms apart by the runbook, and print the measurements (root; ARGS=--help)
-	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
-outages: setup #: compare Holdfast and Redis under Django, FastAPI and Flask during cache outages, about 11 min (ARGS=--help)
-	$(PY) -m bench.outages $(ARGS)
-bench: setup #: benchmark against etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
-	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-bench-scale: setup #: measure scaling curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
-	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
+
+example: setup #: run an example from start to end; the default is SCENARIO=cache
+	$(call variant,SCENARIO,cache)
+#- SCENARIO=cache: load an HTTP service on PostgreSQL with and without the cache, and chart the difference
+example.cache = $(PY) -m examples.settings_service $(ARGS)
+#- SCENARIO=write-behind: show the same service accepting writes while its database is down, and a worker storing them later
+example.write-behind = $(PY) -m examples.settings_service.write_behind $(ARGS)
+#- SCENARIO=regions: fail over between two regions 50 ms apart by the runbook, and print the measurements (root; ARGS=--help)
+example.regions = $(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
+
+bench: setup #: run benchmarks; the default is SUITE=speed
+	$(call variant,SUITE,speed)
+#- SUITE=speed: benchmark against etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
+bench.speed = $(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
+#- SUITE=scale: measure scaling curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
+bench.scale = $(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
+#- SUITE=outages: compare Holdfast and Redis under Django, FastAPI and Flask during cache outages, about 11 min (ARGS=--help)
+bench.outages = $(PY) -m bench.outages $(ARGS)
 
 .venv/.server: pyproject.toml .ci/venv
 	@PYTHON="$(PYTHON)" .ci/venv server
@@ -163,7 +185,6 @@ bench-scale: setup #: measure scaling curves: shards, keys, values, callers, wat
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all dist dist-cluster test-all test-slow test-stress test-hosts vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs site sim sim-planted virtual chaos \
-  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
-  differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients \
-  deploy-systemd deploy-docker deploy-kubernetes manifests
+.PHONY: help help-all setup run demo test-unit test test-all test-slow test-stress test-lowest coverage check lint \
+  lint-proto lint-clients types format proto docs site dist dist-cluster test-deploy manifests vendor pictures \
+  readme-picture sim sim-planted virtual differential chaos conformance clients fuzz-http example bench

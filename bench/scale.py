@@ -1,4 +1,4 @@
-"""How Holdfast behaves as one quantity grows: `python -m bench.scale`, or `make bench-scale`.
+"""How Holdfast behaves as one quantity grows: `python -m bench.scale`, or `make bench SUITE=scale`.
 
     python -m bench.scale --curves shards,callers      some curves; default: all
     python -m bench.scale --points 1,64 --curves shards    some points

@@ -1,4 +1,4 @@
-"""The judge of `make outages` finds each broken promise, and nothing else."""
+"""The judge of `make bench SUITE=outages` finds each broken promise, and nothing else."""
 
 from __future__ import annotations
 
