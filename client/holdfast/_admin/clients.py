@@ -1,4 +1,4 @@
-"""What the worker and the command line need of a `Client` beyond its public names."""
+"""Gives the worker and the command line access to the private parts of a `Client`."""
 
 from __future__ import annotations
 
@@ -27,14 +27,15 @@ MAP_POLL_S: Final = 0.1
 
 
 class KnownCluster(NamedTuple):
-    """What a client knows of its cluster now.
+    """What a client currently knows about its cluster.
 
     Attributes:
-        id: the cluster's name. Two clusters may have the same.
-        incarnation: distinguishes such clusters, also one before and after a recovery.
-        feature_level: the active one; 0 without a connection.
-        addresses: of all nodes, sorted.
-        is_connected: whether any node has a connection that works.
+        id: The cluster's name, which need not be unique.
+        incarnation: Tells apart clusters with the same name, including one cluster before and after a
+            recovery.
+        feature_level: The active feature level, or 0 if there is no connection.
+        addresses: The addresses of all nodes, sorted.
+        is_connected: Whether the client has a working connection to any node.
     """
 
     id: str
@@ -45,12 +46,12 @@ class KnownCluster(NamedTuple):
 
 
 def is_fake(client: Client) -> bool:
-    """Whether it is one of `holdfast.testing`, which has no nodes."""
+    """Returns whether the client is a fake from `holdfast.testing`, which has no nodes."""
     return not isinstance(client._backend, Session)
 
 
 def cluster_of(client: Client) -> KnownCluster:
-    """Not for a fake."""
+    """Returns what the client knows about its cluster. The client must not be a fake."""
     session = cast("Session", client._backend)
     streams = session.streams.ready()
     return KnownCluster(
@@ -63,7 +64,7 @@ def cluster_of(client: Client) -> KnownCluster:
 
 
 def pin_of(client: Client) -> Pin:
-    """Returns a pin for the client's present cluster. That of a fake is empty."""
+    """Returns a pin for the client's current cluster, or an empty pin if the client is a fake."""
     if is_fake(client):
         return Pin()
     known = cluster_of(client)
@@ -85,7 +86,7 @@ async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> A
 
 @contextmanager
 def staying(client: Client, *, from_first_answer: bool = False) -> Iterator[None]:
-    """Keeps all calls of the client in its present cluster, or in the first that answers one of them."""
+    """Binds the client's calls to its current cluster, or to the first cluster that answers one."""
     session = client._backend
     if not isinstance(session, Session) or session.binding is not None:
         yield
@@ -98,12 +99,12 @@ def staying(client: Client, *, from_first_answer: bool = False) -> Iterator[None
 
 
 def map_of(client: Client) -> ShardMap:
-    """The shards of all namespaces, as the client knows them."""
+    """Returns the client's copy of the shard map, which covers all namespaces."""
     return client._backend.map
 
 
 async def present_shard(client: Client, key: bytes, *, timeout_s: float) -> Shard | None:
-    """Reads the key, and returns the shard that has answered. None: the client's map is outdated."""
+    """Reads the key and returns the shard that answered, or None if the client's map is outdated."""
     await client.get(key, level=Level.LINEARIZABLE, timeout_s=timeout_s)
     session = cast("Session", client._backend)
     shard = session.map.locate(client.namespace, key)
@@ -111,12 +112,15 @@ async def present_shard(client: Client, key: bytes, *, timeout_s: float) -> Shar
 
 
 def clock_ms(client: Client) -> float:
-    """The clock by which the client's leases end."""
+    """Reads the clock that determines when the client's leases expire."""
     return client._backend.clock_ms()
 
 
 def home_and_time(client: Client, drawn: int, key: bytes) -> tuple[Home, int]:
-    """With which a node would read the key's document now. drawn: `Namespace.home`."""
+    """Returns the home and the time that a node would now use to read the key's document.
+
+    `drawn` is the value of `Namespace.home`.
+    """
     if not isinstance(session := client._backend, Session):
         return Home(0), cast("Any", session).now_ms
     shard = session.map.locate(client.namespace, key)
@@ -127,28 +131,37 @@ def home_and_time(client: Client, drawn: int, key: bytes) -> tuple[Home, int]:
 def client_of(
     client: Client, namespace: str, *, level: Level = Level.LINEARIZABLE, timeout_s: float | None = None
 ) -> Client:
-    """A client of another namespace on the same connections. Do not close it."""
+    """Returns a client for another namespace that shares the connections. Do not close it."""
     timeout_s = timeout_s or client.timeout_s
     return Client(client._backend, client._watches, namespace=namespace, level=level, timeout_s=timeout_s)
 
 
 async def put_rows(client: Client, rows: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
-    """As `put_many` for checked rows (key, (value, ttl_ms)), which each have their own time to live."""
+    """Writes validated `(key, (value, ttl_ms))` items like `put_many`, but each with its own TTL."""
     await put_all(client._backend, client.namespace, rows, client.timeout_s)
 
 
 def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[wire.Result]:
-    """As the client's method, with all fields of the message. Raises ConditionFailedError."""
+    """Sends a raw `CompareAndSet` message, so that any of its fields can be set.
+
+    Raises ConditionFailedError if the comparison fails.
+    """
     return client._write(key, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None)
 
 
 def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:
-    """As the client's method, with all fields of the message. Raises ConditionFailedError."""
+    """Sends a raw `Increment` message, so that any of its fields can be set.
+
+    It may raise ConditionFailedError.
+    """
     return client._write(key, wire._kind(wire.TAG_INCREMENT, summand.SerializeToString()), None)
 
 
 async def has_tombstone(client: Client, key: bytes) -> bool:
-    """Whether the key is that of a deleted device. Needs feature level 7. Not for a fake."""
+    """Returns whether the key belongs to a deleted device.
+
+    This requires feature level 7, and does not work with a fake client.
+    """
     # The columns of a GetMany lack `deleted`. A get that begins with its key is never packed into them.
     kind, level = Operation(key=key, get=Get()).SerializeToString(), Level.LINEARIZABLE
     result, _ = await client._backend.submit(client.namespace, key, key, kind, level, client.timeout_s)
@@ -156,12 +169,12 @@ async def has_tombstone(client: Client, key: bytes) -> bool:
 
 
 def call_devices(client: Client, request: Any, timeout_s: float | None = None) -> Awaitable[Any]:
-    """Sends any request of the service Devices, in the client's namespace. Returns the response message."""
+    """Sends a request to the Devices service in the client's namespace, and returns the response."""
     return client.devices._call(request, timeout_s)
 
 
 async def learn_namespace(client: Client, namespace: str) -> None:
-    """Waits, at most for the client's timeout, until its map has a namespace that was just created."""
+    """Waits until a new namespace appears in the client's map, or the client's timeout has passed."""
     session = cast("Session", client._backend)
     for _ in range(int(client.timeout_s / MAP_POLL_S)):
         if namespace in session.map.namespaces():
@@ -171,9 +184,10 @@ async def learn_namespace(client: Client, namespace: str) -> None:
 
 
 def admin_of(client: Client, *, place: bytes | None = None) -> Admin:
-    """Calls any node that the client knows. It never repeats a change that may take effect twice.
+    """Returns an `Admin` that sends its calls to any node that the client knows.
 
-    place: in the client's namespace; the leader of its shard is asked first.
+    It never retries a change that could take effect twice. If a `place` in the client's namespace is given,
+    the leader of its shard is tried first.
     """
     return _SessionAdmin(client, place)
 

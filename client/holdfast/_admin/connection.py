@@ -46,10 +46,10 @@ from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
 SILENCE_S: Final = 2.0
 """How long a silent node may delay a result that other nodes can provide."""
 NO_MAJORITY_S: Final = 5.0
-"""After a search for the majority has failed, calls do not wait for the silent endpoints for so long."""
+"""How long calls skip waiting for silent endpoints after a failed search for the majority."""
 PROXY_CHECK_S: Final = 0.5
 MOVES_MAX: Final = 2
-"""How often a query, or a change that was not sent, moves to a new connection when its own has ended."""
+"""How often a query or an unsent change is retried on a new connection after its own has closed."""
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 
@@ -66,9 +66,10 @@ class _Findings:
     """What a connection and its copies have learned about addresses.
 
     Attributes:
-        clusters: what the latest attempt to connect found at each address. None if it failed.
-        nodes: the addresses that the cluster lists for its nodes.
-        connected_at: when the pinned cluster last had a working connection.
+        clusters: The identity that the latest connection attempt found at each address, or None if the
+            attempt failed.
+        nodes: The addresses that the cluster lists for its nodes.
+        connected_at: When there was last a working connection to the pinned cluster.
     """
 
     clusters: dict[str, Identity | None] = field(default_factory=dict)
@@ -77,14 +78,15 @@ class _Findings:
 
 
 class Connection(Admin):
-    """Connections to the endpoints. Use as an async context manager.
+    """An admin client that connects directly to endpoints. Use it as an async context manager.
 
     Without endpoints it belongs to no cluster, and `at` calls whichever node has the address.
 
     Attributes:
-        endpoints: the one that is asked first comes first.
-        routes: for the address of a node, another way to it, such as its admin.sock.
-        pin: its cluster. Share it with another connection to keep both in one cluster.
+        endpoints: The endpoints, in the order in which they are tried.
+        routes: Maps a node's address to another way of reaching the node, such as its admin.sock.
+        pin: The cluster that calls are restricted to. Share it with another connection to keep both in one
+            cluster.
     """
 
     def __init__(
@@ -115,7 +117,10 @@ class Connection(Admin):
         api_token: str | os.PathLike[str] = "",
         pin: Pin | None = None,
     ) -> Self:
-        """From arguments as `holdfast.connect` takes them, without the environment. Raises InvalidError."""
+        """Creates a connection from the arguments of `holdfast.connect`, ignoring the environment.
+
+        Raises InvalidError if an argument is invalid.
+        """
         addresses, credentials = parse_endpoints(endpoints), find_credentials(tls, endpoints)
         return cls(addresses, timeout_s, credentials, find_token(api_token, has_tls=bool(tls)), pin)
 
@@ -138,7 +143,10 @@ class Connection(Admin):
         return min(self.timeout_s, round(SILENCE_S + 2 * (self._links.connect_s or 0.0), 1))
 
     def at(self, address: str) -> Self:
-        """Calls only this node, with one attempt, over the same channels. Do not close it."""
+        """Returns a copy that calls only this node and makes a single attempt.
+
+        The copy shares this connection's channels, so do not close it.
+        """
         one = copy.copy(self)
         one.endpoints, one._is_for_one_node = [self.routes.get(address, address)], True
         return one
@@ -146,9 +154,10 @@ class Connection(Admin):
     # ---- which cluster is where ----
 
     async def note_nodes(self, addresses: Mapping[int, str]) -> None:
-        """Takes the addresses of the nodes, by id, before any of them is called. Raises nothing.
+        """Records the address of each node by its id. Call this before calling any of the nodes.
 
         If the node behind the endpoint cannot be reached at its own address, the endpoint becomes its route.
+        This method never raises.
         """
         endpoint, findings = self.endpoints[0], self._findings
         behind = findings.clusters.get(endpoint) if endpoint in self._given else None
@@ -162,7 +171,7 @@ class Connection(Admin):
                 self.routes[own] = endpoint
 
     async def check_endpoints(self) -> None:
-        """Raises InvalidError if two endpoints answer for different clusters.
+        """Checks that all endpoints belong to the same cluster, and raises InvalidError otherwise.
 
         A silent endpoint is most likely a node that is down, especially if the cluster lists its address.
         """
@@ -171,7 +180,7 @@ class Connection(Admin):
             return
         found = await self._identify_endpoints(quickly=own.addresses)
         if found and not any(map(own.is_same_cluster, found.values())):
-            found = await self._identify_endpoints(quickly=())  # its own may be slow, or have been replaced
+            found = await self._identify_endpoints(quickly=())  # the cluster may be slow or replaced
         answering_own = [each for each in found.values() if own.is_same_cluster(each)]
         first = next(iter(answering_own or found.values()), own)
         for address, other in found.items():
@@ -184,7 +193,10 @@ class Connection(Admin):
         self.pin.endpoints_agree = True
 
     async def _identify_endpoints(self, quickly: Collection[str]) -> dict[str, Identity]:
-        """Returns who answers at each endpoint. Those in `quickly` get only a short time to connect, once."""
+        """Returns the identity of the node at each endpoint that answers.
+
+        The endpoints in `quickly` get only a short time to connect, and only once.
+        """
         limits_s = (
             max(0.0, HEDGE_S - self._links.connecting_s(each)) if each in quickly else self.silence_s
             for each in self._given
@@ -194,7 +206,10 @@ class Connection(Admin):
         return {address: each for address, each in answers if isinstance(each, Identity)}
 
     async def identify(self, address: str, timeout_s: float) -> Identity | None:
-        """Asks who is at an address, in whichever cluster. None if nobody answers. Raises a refusal."""
+        """Returns the identity of the node at an address, or None if nothing answers there.
+
+        The node may belong to any cluster. If it refuses the request, its error is raised.
+        """
         try:
             link = await self._open(self.routes.get(address, address), timeout_s)
         except TransportError:
@@ -243,12 +258,12 @@ class Connection(Admin):
         if not self._given:
             return link
         if link.refusal is not None:
-            if not is_endpoint:  # a stranger's refusal must not end the call
+            if not is_endpoint:  # a refusal from an unknown node must not end the call
                 details = link.refusal.details
                 raise ConnectError(link.refusal, why=f"does not say which cluster it belongs to: {details}")
             if pin.cluster is not None:
                 raise ConnectError(link.refusal)
-            return link  # such as an empty node before `cluster init`; there is no cluster to leave yet
+            return link  # for example an empty node before `cluster init`; no cluster is pinned yet
         assert link.identity is not None
         if pin.cluster is None and not is_endpoint:
             raise _unusable("cannot be checked, because no endpoint has said which cluster it belongs to")
@@ -262,9 +277,17 @@ class Connection(Admin):
     async def call(
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
     ) -> Response:
-        """Raises HoldfastError; `failures.UnansweredError` if no node has considered the request.
+        """Sends a request to the endpoints, following redirects to the leader.
 
-        timeout_s: how long one node may take; math.inf: no limit. Default: that of the connection.
+        Args:
+            method: The method to call.
+            request: The request message.
+            timeout_s: How long one node may take, or `math.inf` for no limit. Defaults to the connection's
+                timeout.
+
+        Raises:
+            HoldfastError: The call failed. The error is a `failures.UnansweredError` if no node considered
+                the request.
         """
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
         send = self._send_once if method.changes(request) else self._ask_each
@@ -280,7 +303,7 @@ class Connection(Admin):
                 self._prefer(refusal.leader)
 
     async def read_shard(self, request: ReadShardRequest) -> AsyncGenerator[ReadShardResponse]:
-        """The pages of Backup.ReadShard from the first endpoint. Each may take `timeout_s`.
+        """Yields the pages of Backup.ReadShard from the first endpoint, allowing `timeout_s` for each.
 
         Raises HoldfastError, and does so early if the node is silent, so that the caller can try another
         replica. Use it with `contextlib.aclosing`, which ends the call.
@@ -321,7 +344,7 @@ class Connection(Admin):
         headers: Metadata,
         address: str,
     ) -> Response:
-        """Raises TransportError."""
+        """Sends the request to one address, reconnecting if that is safe. Raises TransportError."""
         await self._look_up(address)
         deadline, data, moves = system.monotonic() + timeout_s, request.SerializeToString(), 0
         while True:
@@ -363,7 +386,10 @@ class Connection(Admin):
         return await Hedge(left, attempt, note).first(min(timeout_s, self.timeout_s), gives_up)
 
     def _headers(self) -> Metadata:
-        """With one endpoint there is no choice."""
+        """Returns the header that asks for a node in the majority, if there is a choice of endpoints.
+
+        The header is omitted for a while after a search for the majority has failed.
+        """
         is_outage = system.monotonic() < self._no_majority_at + NO_MAJORITY_S
         return _MAJORITY if len(self.endpoints) > 1 and not is_outage else ()
 
@@ -409,11 +435,11 @@ class Connection(Admin):
         raise failures.error(method.name)
 
     async def _look_up(self, address: str) -> None:
-        """Waits for the name server, so that a slow one does not use up the time of a call."""
+        """Resolves the address in advance, so that slow DNS does not use up the timeout of a call."""
         await self._links.lookups.wait_for(address, self.timeout_s + SILENCE_S)
 
     def _explained(self, address: str, why: str) -> str:
-        """Behind a proxy, a node that does not answer may well be running."""
+        """Adds a hint to `why` if the node is behind a proxy, where it may be running but unreachable."""
         nodes, is_local = self._findings.nodes, any(each.startswith("unix:") for each in self._given)
         is_behind_proxy = address in nodes and nodes.isdisjoint(self._given) and not is_local
         return f"{why}. {NEEDS_DIRECT}" if is_behind_proxy else why
@@ -421,7 +447,10 @@ class Connection(Admin):
     def _note_failure(
         self, failures: Failures, address: str, failure: TransportError, timeout_s: float
     ) -> None:
-        """Notes an attempt that had no effect. Raises a refusal that other endpoints would repeat."""
+        """Records a failed attempt that had no effect.
+
+        Raises the node's error if the other endpoints would refuse the request too.
+        """
         if isinstance(failure, ConnectError) and (failure.why or failure.tls_problem):
             failures.add_silence(address, self._explained(address, failure.why), failure.tls_problem)
         elif _is_outside_majority(failure):
@@ -445,12 +474,12 @@ class Connection(Admin):
 
 
 def _is_outside_majority(failure: TransportError) -> bool:
-    """Whether the node has refused the call for its header, and so has not looked at the request."""
+    """Returns whether the node refused the call, unread, because it is outside the majority."""
     return failure.node_error is not None and failure.node_error.field == wire.MAJORITY_METADATA
 
 
 def _lacks_quorum(failure: TransportError) -> bool:
-    """Whether the change has had no effect for lack of a leader, which another node may reach."""
+    """Returns whether a change was refused for lack of a leader, which another node may reach."""
     refusal = failure.node_error
     return refusal is not None and refusal.reason is Reason.NO_QUORUM and refusal.outcome is Outcome.REFUSED
 

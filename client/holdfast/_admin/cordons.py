@@ -1,4 +1,4 @@
-"""Requests the cordon of a host, also from a cluster that still runs release 0.5.0 or an earlier one."""
+"""Cordons a host, even in a cluster that still runs release 0.5.0 or earlier."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from holdfast.v1 import placement_pb2 as pb
 
 
 async def request_cordon(admin: Connection, request: pb.CordonHostRequest) -> pb.CordonHostResponse:
-    """Makes one attempt. Raises HoldfastError."""
+    """Makes one attempt to cordon a host. Raises HoldfastError if it fails."""
     try:
         return await admin.cordon_host(request)
     except MethodNotSupportedError:
@@ -31,7 +31,7 @@ class _OlderCluster:
 
     async def layout(self) -> Layout:
         nodes, _ = await survey.nodes(self.admin)
-        if not any(map(is_placed, nodes)):  # then the list shows no cordons
+        if not any(map(is_placed, nodes)):  # in which case the list omits the cordons
             raise error(Reason.NO_QUORUM, "the placement group does not answer")
         listed = await self.admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))
         mapped = await self.admin.get_map(pb.GetMapRequest())

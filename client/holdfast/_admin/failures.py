@@ -23,7 +23,7 @@ class UnansweredError(RefusedError):
     """No node has considered the request, so the cluster has neither applied nor refused it."""
 
     why = ""
-    """What was wrong with the first node, to follow its name in a sentence."""
+    """What went wrong with the first node, phrased to follow the node's name in a sentence."""
 
 
 class UnreachableError(UnansweredError, UnavailableError):
@@ -39,14 +39,14 @@ class UnsupportedError(UnansweredError, MethodNotSupportedError):
 
 
 class Failures:
-    """Why the endpoints did not answer one request."""
+    """Collects the reasons why the endpoints did not answer a request."""
 
     def __init__(self) -> None:
         self._refused: HoldfastError | None = None
         self.too_old: list[str] = []
         self.outside_majority: list[str] = []
         self._silent: dict[str, str] = {}  # address -> why
-        self._denials: dict[str, HoldfastError] = {}  # of proxies, by address
+        self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
         self._with_tls_problem: set[str] = set()
 
     @property
@@ -55,24 +55,24 @@ class Failures:
         return self._refused is not None or bool(self.too_old or self.outside_majority)
 
     def add_refusal(self, refusal: HoldfastError) -> None:
-        """Notes a node's refusal of a query. Raises it if other endpoints would refuse too."""
+        """Records a node's refusal of a query, or raises it if other endpoints would refuse too."""
         if refusal.leader or not retry.may_pass(refusal.reason):
             raise refusal from None
         self._refused = retry.more_telling(self._refused, refusal)
 
     def add_silence(self, address: str, why: str, tls_problem: str = "") -> None:
-        """Notes an endpoint that did not answer. why: follows its name in a sentence."""
+        """Records an endpoint that did not answer. `why` follows the address in the error message."""
         self._silent[address] = f"cannot be connected to: {tls_problem}" if tls_problem else why
         if tls_problem:
             self._with_tls_problem.add(address)
 
     def add_denial(self, address: str, denial: HoldfastError) -> None:
-        """Notes a proxy's denial. Another endpoint may be open."""
+        """Records that a proxy denied access. Another endpoint may still allow it."""
         self._denials[address] = denial
         self.add_silence(address, "is a proxy that denies access")
 
     def error(self, method: str) -> HoldfastError:
-        """The error that helps most."""
+        """Returns the most helpful error for the recorded failures."""
         if self._refused is not None:
             return self._refused
         if self.too_old:
@@ -106,5 +106,5 @@ def _unsupported(method: str, addresses: Sequence[str]) -> UnansweredError:
 
 
 def why_unanswered(problem: HoldfastError) -> str:
-    """Why a call at one node failed, to follow the node's name in a sentence."""
+    """Returns why a call to one node failed, phrased to follow the node's name in a sentence."""
     return problem.why if isinstance(problem, UnansweredError) else f"did not answer: {problem.message}"

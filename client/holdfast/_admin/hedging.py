@@ -12,7 +12,7 @@ from holdfast._shared.network.transport_error import TransportError
 HEDGE_S: Final = 0.25
 """How long an attempt runs alone before the next address is tried as well."""
 RETRY_S: Final = 2.0
-"""An address that has refused the connection is tried again after this time, while another one is silent."""
+"""The delay before an address that refused the connection is retried while another is silent."""
 
 T = TypeVar("T")
 
@@ -26,7 +26,10 @@ class Hedge(Generic[T]):
         attempt: Callable[[str], Awaitable[T]],
         on_failure: Callable[[str, TransportError], None],
     ) -> None:
-        """Removes the addresses that fail from the list. `on_failure` may raise, which ends the search."""
+        """Prepares a search, which removes each address that fails from `addresses`.
+
+        `on_failure` may raise an exception to end the search.
+        """
         self._addresses = addresses
         self._attempt = attempt
         self._on_failure = on_failure
@@ -37,11 +40,11 @@ class Hedge(Generic[T]):
     async def first(
         self, timeout_s: float, gives_up: Callable[[Collection[str]], bool]
     ) -> tuple[str, T] | None:
-        """Returns the address and its result, or None if all have failed.
+        """Returns the first address that succeeds and its result, or None if all of them fail.
 
         Args:
-            timeout_s: no address is tried again after this time. Attempts have their own timeouts.
-            gives_up: decides whether to stop waiting for the addresses that are still silent.
+            timeout_s: The time after which no address is retried. Attempts have their own timeouts.
+            gives_up: Decides whether to stop waiting for the addresses that are still silent.
         """
         deadline = system.monotonic() + timeout_s
         try:

@@ -20,18 +20,18 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast.v1.cache_pb2 import ShardMap
 
 WELCOME_S: Final = 0.5
-"""After this time without a welcome, the node is also asked by other means."""
+"""How long to wait for a node's welcome before also trying to identify it with queries."""
 
 
 class Identity(NamedTuple):
     """What a node says about itself and its cluster.
 
     Attributes:
-        origin: the cluster's name and incarnation.
-        node: the id of the node, or 0 if it is not known.
-        addresses: those in the cluster's shard map.
-        directories: the random ids of the nodes' data directories. All clusters that release 0.1.0 created
-            have the same incarnation, so only these ids tell them apart. Empty for other clusters.
+        origin: The cluster's name and incarnation.
+        node: The id of the node, or 0 if it is not known.
+        addresses: The node addresses in the cluster's shard map.
+        directories: The random ids of the nodes' data directories. All clusters that release 0.1.0 created
+            have the same incarnation, so only these ids tell them apart. The set is empty for other clusters.
     """
 
     origin: Origin
@@ -51,8 +51,8 @@ class Pin:
     """Ties all connections of a command or an admin client to one cluster.
 
     Attributes:
-        cluster: the first one that an endpoint has named.
-        endpoints_agree: whether the other endpoints have been checked for a second cluster.
+        cluster: The first cluster that an endpoint reported.
+        endpoints_agree: Whether the other endpoints have been checked for a second cluster.
     """
 
     cluster: Identity | None = None
@@ -65,7 +65,7 @@ class Pin:
 
 
 async def identify(channel: Channel, metadata: Metadata) -> Identity:
-    """Asks the node at the other end of a channel. Raises TransportError.
+    """Returns the identity of the node at the other end of a channel, or raises TransportError.
 
     A node welcomes nobody while it waits for its permissions or for a restore, but it answers some queries.
     """

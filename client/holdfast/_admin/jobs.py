@@ -31,14 +31,14 @@ class Jobs:
     """The jobs of the cluster to which a client is connected. Methods raise HoldfastError."""
 
     def __init__(self, client: Client) -> None:
-        """client: of any namespace. It stays the caller's to close."""
+        """Shares the connections of `client`, which may use any namespace. The caller still closes it."""
         self.client = client_of(client, JOBS_NAMESPACE)
         self._admin = admin_of(client)
 
     async def create(self, job: Job, **fields: Any) -> Entry:
-        """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before.
+        """Stores a new job, and creates the jobs namespace if necessary.
 
-        fields: of `Job`, in place of those that it has.
+        Create the job's consumer first. `fields` override the corresponding fields of `job`.
         """
         check(job := msgspec.structs.replace(job, **fields))
         await self.create_namespace()
@@ -52,7 +52,7 @@ class Jobs:
         return Entry(job, written.revision)
 
     async def get(self, namespace: str, name: str) -> Entry | None:
-        """None: there is no such job."""
+        """Returns the entry of a job, or None if there is no such job."""
         path = f"{namespace}/{name}"
         definition, lease, status = await self._values(path, DEFINITIONS, LEASES, STATUSES)
         if definition[1] is None:
@@ -60,12 +60,12 @@ class Jobs:
         return entry_of(path, definition[0], definition[1], status[1], lease[1])
 
     async def state(self, job: Job) -> dict[str, Any]:
-        """What the job has last saved."""
+        """Returns the state that the job last saved."""
         ((_, value),) = await self._values(job.path, STATES)
         return decoded(value, dict[str, Any]) or {}
 
     async def change(self, job: Job, **fields: Any) -> Entry:
-        """Writes the definition again with these fields of `Job`. So it also starts a stopped job."""
+        """Rewrites the job's definition with the given `Job` fields, which also restarts a stopped job."""
         check(msgspec.structs.replace(job, **fields))
         key = DEFINITIONS + job.path
         while True:
@@ -81,11 +81,14 @@ class Jobs:
                 return entry_of(job.path, written.revision, value, None, written.results[1].value)
 
     async def delete(self, job: Job) -> None:
-        """Removes its keys. Its consumer stays."""
+        """Deletes the job's keys, but not its consumer."""
         await self.client.txn([], [Step.delete(part + job.path) for part in PARTS])
 
     async def wait(self, job: Job, until: Callable[[Entry], bool], timeout_s: float) -> Entry | None:
-        """The job once `until` is true of it, or when the time is up. None: it was deleted."""
+        """Waits until the job satisfies `until` or the timeout passes, and returns the job's entry.
+
+        Returns None if the job was deleted.
+        """
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout_s
         # A phase depends on several keys, so this polls.
@@ -94,11 +97,11 @@ class Jobs:
         return entry
 
     async def entries(self, namespace: str | None = None) -> list[Entry]:
-        """The jobs of a namespace. Default: of all that the caller may see."""
+        """Returns the jobs of a namespace, or by default all jobs that the caller may see."""
         return await self.entries_of((namespace,) if namespace else await self.namespaces(to_read=True))
 
     async def entries_of(self, namespaces: tuple[str, ...] | None) -> list[Entry]:
-        """The jobs of these namespaces. None: of all."""
+        """Returns the jobs of the given namespaces, or of all namespaces if `namespaces` is None."""
         prefixes = [""] if namespaces is None else [f"{namespace}/" for namespace in namespaces]
         items: list[Item] = []
         for part in (DEFINITIONS, LEASES, STATUSES):
@@ -106,25 +109,28 @@ class Jobs:
         return list(entries_in(items))
 
     async def live_rollout(self, namespace: str) -> Job | None:
-        """A rollout that may still write devices."""
+        """Returns a rollout that may still write to the namespace's devices, or None if there is none."""
         found = await self.entries(namespace)
         return next((each.job for each in found if each.job.kind == ROLLOUT and each.phase != "done"), None)
 
     async def workers(self) -> list[Worker]:
-        """Those that run."""
+        """Returns the running workers."""
         return workers_of(await self._scan(WORKERS)).running
 
     async def backlogs(self) -> dict[tuple[str, str], Backlog]:
-        """What waits for each consumer, by its namespace and name."""
+        """Returns the backlog of each consumer, keyed by namespace and consumer name."""
         spaces = await self._described()
         return {(s.name, each.name): backlog_of(each, s) for s in spaces for each in s.consumers}
 
     async def home_of(self, namespace: str) -> int | None:
-        """For `Job.home`. None: there is no such namespace."""
+        """Returns the value for `Job.home` in a namespace, or None if there is no such namespace."""
         return next((each.home for each in await self._described() if each.name == namespace), None)
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
-        """Those whose jobs the caller may change, or read. None: all."""
+        """Returns the namespaces whose jobs the caller may change, or may read if `to_read` is set.
+
+        Returns None if that applies to all namespaces.
+        """
         me = await self._admin.who_am_i(access_pb2.WhoAmIRequest())
         right = access_pb2.Right
         administered = {r.namespace for r in me.rights if r.permission == right.PERMISSION_ADMIN}
@@ -144,7 +150,7 @@ class Jobs:
         await learn_namespace(self.client, JOBS_NAMESPACE)
 
     async def exist(self) -> bool:
-        """Whether the cluster has the namespace of jobs."""
+        """Returns whether the jobs namespace exists. Raises InvalidError if its settings could lose jobs."""
         for each in await self._described():
             if each.name == JOBS_NAMESPACE:
                 if each.eviction != each.EVICTION_NOEVICT or each.unit_parts != 1:
@@ -157,7 +163,7 @@ class Jobs:
         return (await self._admin.list_namespaces(placement_pb2.ListNamespacesRequest())).namespaces
 
     async def _is_absence(self, problem: HoldfastError) -> bool:
-        """Whether the client knows no namespace of jobs, although its user could see one."""
+        """Returns whether the error means that the jobs namespace is missing rather than hidden."""
         is_hidden = problem.reason is Reason.PERMISSION_DENIED and problem.field == "namespace"
         return (
             await self.namespaces(to_read=True) != ()
@@ -166,7 +172,7 @@ class Jobs:
         )
 
     async def _values(self, path: str, *parts: str) -> list[tuple[int, bytes | None]]:
-        """Revisions and values."""
+        """Returns the revision and value of each of the given parts of a job."""
         try:
             readings = await asyncio.gather(*(self.client.get(part + path) for part in parts))
         except HoldfastError as problem:

@@ -23,7 +23,7 @@ from holdfast._shared.network.python_channel import Patience, PythonChannel
 from holdfast._shared.network.transport_error import TransportError
 
 REDIAL_S: Final = 2.0
-"""An attempt to connect that takes longer gets a rival, which a proxy may send to a healthier node."""
+"""The delay before a parallel connection attempt, which a proxy may send to a healthier node."""
 PING_S: Final = 15.0  # on a slow link, a ping waits behind the pages of a backup
 _DRAIN_S: Final = 86_400.0  # calls on a replaced link end by their own timeouts
 
@@ -32,8 +32,8 @@ class ConnectError(TransportError):
     """An address cannot be used, and has received no request.
 
     Attributes:
-        why: if set, it explains the failure, and follows the address in a sentence.
-        tls_problem: if set, why TLS has prevented the connection.
+        why: An optional explanation, phrased to follow the address in a sentence.
+        tls_problem: The reason why TLS prevented the connection, if it did.
     """
 
     def __init__(self, failure: TransportError, *, why: str = "", tls_problem: str = "") -> None:
@@ -48,12 +48,12 @@ class Link(NamedTuple):
     """A connection to a node.
 
     Attributes:
-        key: names the channel in the pool.
-        channel: it fails its calls once the connection has ended.
-        credentials: those with which it was opened.
-        opened_at: by the monotonic clock.
-        identity: None if the node has not said which cluster it belongs to.
-        refusal: why it has not.
+        key: The channel's key in the pool.
+        channel: The channel, whose calls fail once the connection has ended.
+        credentials: The credentials that the link was opened with.
+        opened_at: When the link was opened, on the monotonic clock.
+        identity: The node's identity, or None if it has not said which cluster it belongs to.
+        refusal: The error that the node returned instead of its identity.
     """
 
     key: str
@@ -104,7 +104,7 @@ class Links:
         return address in self._dials
 
     def connecting_s(self, address: str) -> float:
-        """How long the present attempt to connect has been waiting; 0 if there is none."""
+        """Returns how long the current connection attempt has been waiting, or 0 if there is none."""
         return system.monotonic() - self._dialed_at[address] if self.is_connecting(address) else 0.0
 
     async def open(self, address: str) -> Link:
@@ -132,14 +132,21 @@ class Links:
         raise ConnectError(TransportError(StatusCode.UNAVAILABLE, "the client is closed"))
 
     async def _is_reusable(self, link: Link) -> bool:
-        """A node that has refused to name its cluster is asked again after a while."""
+        """Returns whether the link is still open and uses the current credentials.
+
+        If the node refused to name its cluster, the link expires after a while, so that the node is asked
+        again.
+        """
         if link.refusal is not None and system.monotonic() > link.opened_at + REDIAL_S:
             return False
         credentials = self._credentials() if self._credentials else None
         return link.credentials is credentials and await link.is_open()
 
     async def _dial(self, address: str) -> Link | ConnectError:
-        """The first attempt gets the whole timeout, because the network may just be slow."""
+        """Connects to an address, and starts a parallel attempt every `REDIAL_S` until one finishes.
+
+        The first attempt gets the whole timeout, because the network may just be slow.
+        """
         attempts = [asyncio.create_task(self._attempt(address))]
         started = list(attempts)
         try:
@@ -212,5 +219,8 @@ class Links:
 def _channel(
     key: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
 ) -> PythonChannel:
-    """The pool keeps one channel for each key, and an address may need several."""
+    """Creates the channel for a pool key, which consists of a serial number and an address.
+
+    The pool keeps one channel for each key, and an address may need several.
+    """
     return PythonChannel(key.partition(" ")[2], credentials, lookups, patience)

@@ -1,4 +1,4 @@
-"""The methods for administration: a request message in, a response message out."""
+"""The administration methods, each of which takes a request message and returns a response."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _Response_co = TypeVar("_Response_co", covariant=True)
 
 
 class BoundMethod(Protocol[_Request_contra, _Response_co]):
-    """A method of one `Admin`. The arguments are those of `Admin.call`."""
+    """A method bound to an `Admin`. It takes the same arguments as `Admin.call`."""
 
     def __call__(
         self, request: _Request_contra, /, *, timeout_s: float | None = None
@@ -44,7 +44,7 @@ class Method(Generic[Request, Response]):
         self.name, self.path, _ = rpc_of(request)
 
     def changes(self, request: Request) -> bool:
-        """Whether this request can have an effect."""
+        """Returns whether this request can have an effect."""
         return isinstance(self, Change) and not getattr(request, "dry_run", False)
 
     @overload
@@ -68,7 +68,10 @@ class DeduplicatedChange(Change[Request, Response]):
 
 
 class Admin(ABC):
-    """`await admin.get_plan(GetPlanRequest(id=7))`. The proto files describe each method."""
+    """The interface of an admin client, with one attribute for each method.
+
+    For example: `await admin.get_plan(GetPlanRequest(id=7))`. The proto files describe each method.
+    """
 
     timeout_s: float
 

@@ -1,4 +1,4 @@
-"""What a caller must check itself, because a node of an older release does not."""
+"""Checks that the caller has to make, because nodes of older releases do not."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from holdfast.v1 import placement_pb2 as pb
 
 
 def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace) -> str:
-    """What became of a setting that the node does not know, to follow "the cluster". Empty: all apply."""
+    """Describes a requested setting that the node ignored, or returns "" if it applied them all.
+
+    The text is phrased to follow "the cluster".
+    """
     if asked.limits.ListFields() and not answered.HasField("limits"):
         return "has ignored the limits"
     if asked.eviction_policy not in ("", "default", "clock", answered.eviction_policy):
@@ -26,13 +29,16 @@ def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace
 
 
 def ignored_shards(request: object, answer: object) -> str:
-    """As `ignored`, for a request that may ask for a shard for each node."""
+    """Describes an ignored `shard_per_node` request as `ignored` does, or returns "" if it was applied."""
     is_ignored = getattr(request, "shard_per_node", False) and not getattr(answer, "shard_per_node", False)
     return "cannot make a shard for each node" if is_ignored else ""
 
 
 async def check_jobs(connecting: AbstractAsyncContextManager[Client], namespace: str) -> None:
-    """Refuses the deletion of a namespace as a node does. One of 0.3.0 does not look at the jobs."""
+    """Checks, as a node does, that no job prevents the deletion of a namespace.
+
+    Nodes of release 0.3.0 lack this check.
+    """
     is_all = namespace == JOBS_NAMESPACE
     try:
         async with connecting as client:

@@ -12,7 +12,10 @@ from holdfast.errors import HoldfastError
 
 POLL_S: Final = 0.2
 UNANSWERED_S_MAX: Final = 60.0
-"""Longer than any election, so that a wait survives a change of the placement leader."""
+"""How long polling tolerates failures.
+
+This is longer than any election, so that a wait survives a change of the placement leader.
+"""
 
 Found = TypeVar("Found")
 
@@ -24,11 +27,12 @@ async def poll(
     *,
     timeout_s: float = 0.0,
 ) -> Found:
-    """Repeats a query until `has_ended` is true of its answer. That function may also show the progress.
+    """Repeats a query until its result satisfies `has_ended`, which may also display progress.
 
-    Raises HoldfastError if the query is refused for good, or has failed for UNANSWERED_S_MAX or the
-    caller's `timeout_s`, whichever is longer.
-    on_outage: gets the first of each series of failures.
+    `on_outage` is called with the first error of each series of failures.
+
+    Raises HoldfastError if the query is refused permanently, or has been failing for `UNANSWERED_S_MAX` or
+    `timeout_s`, whichever is longer.
     """
     answered_at, is_outage = system.monotonic(), False
     while True:

@@ -14,10 +14,10 @@ from holdfast.v1.types_pb2 import Replica
 
 
 async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
-    """Raises CONDITION_FAILED if a node that the plan gives up answers here.
+    """Returns the recovery plan, or raises CONDITION_FAILED if a node that it gives up still answers.
 
-    Even without a majority it may have acknowledged writes that the survivors lack. A recovery that has begun
-    is not refused: its groups are closed until it is finished.
+    Even without a majority, such a node may have acknowledged writes that the survivors lack. A recovery that
+    has already begun is not refused, because its groups are closed until it finishes.
     """
     plan = (await admin.get_recovery_plan(GetRecoveryPlanRequest(), timeout_s=timeout_s)).plan
     if not plan.id or plan.unfinished:
@@ -36,15 +36,16 @@ async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
 
 
 async def _answers(admin: Connection, node: Replica) -> bool:
-    """Another node, or another cluster, may have taken its address.
+    """Returns whether this node, rather than another node or cluster, answers at its address.
 
-    Its incarnation does not count: it differs if the other side of a partition was recovered already.
+    The incarnation is ignored, because it differs if the other side of a partition has already been
+    recovered.
     """
     if not node.address:
         return False
     try:
         found = await admin.identify(node.address, admin.silence_s)
-    except HoldfastError as problem:  # with other permissions, it is there but does not say who it is
+    except HoldfastError as problem:  # a node that denies access is running, though unidentified
         return problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
     if found is None or found.node not in (0, node.node):
         return False

@@ -22,12 +22,12 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.cluster_pb2 import GetStatusRequest
 
 MAP_READS_MAX: Final = 3
-"""A split, merge or move may end between the answers that make an overview. Then they are read again."""
+"""How often an overview is read at most, if a split, merge or move finishes between its queries."""
 GROUPS_AT_ONCE: Final = 32
 
 
 class Replicas(NamedTuple):
-    """What some nodes have answered. The fields are those of `Overview`, in the order of the nodes."""
+    """The replicas that some nodes reported, in node order. `Overview` describes the fields."""
 
     found: list[NodeReplica]
     unanswered: dict[int, str]
@@ -35,11 +35,13 @@ class Replicas(NamedTuple):
 
 
 async def overview(admin: Connection, *, with_disks: bool = False, directly: bool = False) -> Overview:
-    """Asks one node for the map and the nodes, then every node for its replicas.
+    """Builds an overview by asking one node for the map and node list, and each for its replicas.
 
-    It also asks nodes that another one reports as down: only the connection between the two may be broken.
+    It also asks nodes that another node reports as down, because only the connection between the two may be
+    broken.
 
-    directly: the caller needs a connection to each node, so what another node reports of it does not count.
+    Set `directly` if the caller needs its own connection to each node. What one node reports about another is
+    then ignored.
     """
     for _ in range(MAP_READS_MAX):
         mapped, (known, warnings) = await asyncio.gather(
@@ -90,7 +92,10 @@ def _distant_nodes(known: Sequence[pb.Node], distant: set[int], witness: int) ->
 
 
 async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb.Node], tuple[str, ...]]:
-    """All nodes, ordered by id, and warnings about them. with_disks: also `disk` and `runs`."""
+    """Returns all nodes, ordered by id, and the warnings about them.
+
+    If `with_disks` is set, the nodes also include `disk` and `runs`.
+    """
     listing = admin.list_nodes(pb.ListNodesRequest())
     answer, own = await asyncio.gather(listing, _own_states(admin)) if with_disks else (await listing, {})
     await admin.note_nodes({node.id: node.address for node in answer.nodes if node.address})
@@ -100,7 +105,10 @@ async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb
 
 
 async def _own_states(admin: Connection) -> dict[int, pb.Node]:
-    """What only each node knows of itself. The nodes are worth listing without it, so this does not fail."""
+    """Returns the fields that only each node itself knows, by node id.
+
+    Returns an empty dict if the call fails, because the node list is useful without these fields.
+    """
     try:
         found = (await admin.get_status(GetStatusRequest())).nodes
     except HoldfastError:
@@ -109,7 +117,7 @@ async def _own_states(admin: Connection) -> dict[int, pb.Node]:
 
 
 def timeout_for(admin: Connection, node: pb.Node) -> float:
-    """A node that the cluster reports as down gets only a short time to show that it is not."""
+    """Returns the timeout for calling a node, which is short if the cluster reports it as down."""
     return admin.timeout_s if node.state == node.STATE_UP else admin.silence_s
 
 
@@ -117,9 +125,10 @@ async def replicas(
     admin: Connection, asked: Iterable[pb.Node] | None = None, groups: Iterable[int] = (), *,
     is_prompt: bool = False,
 ) -> Replicas:  # fmt: skip
-    """The replicas of these groups on these nodes. Default: all groups, and all nodes that have joined.
+    """Lists the replicas of the given groups on the given nodes.
 
-    is_prompt: the caller can do without a silent node, so even one that is up gets only a short time.
+    The defaults are all groups, and all nodes that have joined. Set `is_prompt` if the caller can do without
+    a silent node. Even a node that is up then gets only a short timeout.
     """
     if asked is None:
         asked = (node for node in (await nodes(admin))[0] if not node.expected)
@@ -151,12 +160,12 @@ async def replicas(
 
 
 def replicas_in(answer: pb.ListReplicasResponse, node: int) -> list[NodeReplica]:
-    """Those of shards and of the placement group. node: the one that was asked."""
+    """Returns the shard and placement replicas in a response that came from `node`."""
     return [NodeReplica(answer.node or node, status) for status in (*answer.replicas, *answer.placement)]
 
 
 def _open_nodes(known: Sequence[pb.Node]) -> Iterator[str]:
-    """Warnings about nodes at which strangers can do everything."""
+    """Yields warnings about nodes that give anyone full access."""
     if plain := ", ".join(str(node.id) for node in known if node.insecure and node.tls != "require"):
         yield f"INSECURE. These nodes accept plaintext from other machines: {plain}"
     if others := ", ".join(str(node.id) for node in known if node.insecure and node.tls == "require"):

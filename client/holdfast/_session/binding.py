@@ -1,4 +1,4 @@
-"""Keeps work of several calls in one cluster, although the session may follow another one meanwhile.
+"""Keeps a series of calls in one cluster, even if the session follows another one meanwhile.
 
 A cursor or a revision means nothing in another cluster. See
 docs/design/client-session.md#which-cluster-a-client-belongs-to.
@@ -20,11 +20,11 @@ CURRENT_BINDING: ContextVar[Binding | None] = ContextVar("holdfast_binding", def
 
 @dataclass(slots=True)
 class Binding:
-    """Ties calls to one cluster. A session refuses them once it is in another one.
+    """Ties calls to one cluster. A session refuses them once it has moved to another cluster.
 
     Attributes:
-        origin: the cluster. If it is not given, it is the first that answers one of the calls.
-        is_broken: whether the session has been found in another cluster. It never becomes false again.
+        origin: The cluster. If none is given, the first cluster that answers one of the calls is used.
+        is_broken: Whether the session has been seen in another cluster. It never becomes false again.
     """
 
     origin: Origin | None = None
@@ -44,7 +44,7 @@ class Binding:
         self.origin = self.origin or origin
 
     def allows(self, present: Origin) -> bool:
-        """Whether the work may continue in a session that now belongs to this cluster."""
+        """Returns whether the work may continue in a session that now belongs to the given cluster."""
         if self.origin not in (None, present):
             self.is_broken = True
         return not self.is_broken

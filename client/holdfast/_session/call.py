@@ -23,7 +23,10 @@ LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 SESSION: Final = int(Level.SESSION)
 
 Answer = tuple[Any, Served]
-"""A `wire.Result`. For a row of columns it is already the caller's Reading or PutResult."""
+"""A `wire.Result` and how it was served.
+
+For an item of a GetMany or PutMany, the result is already the caller's `Reading` or `PutResult`.
+"""
 
 
 _start_future = asyncio.Future.__init__  # super() would add a tenth to the cost of a call
@@ -35,9 +38,9 @@ class Frame:
     """A frame that was sent.
 
     Attributes:
-        unanswered: how many of its operations have no answer yet.
-        groups: those that it has operations for, and that have not answered yet.
-        claims: `Claims.count` when it was packed.
+        unanswered: The number of its operations that have no answer yet.
+        groups: The groups that it has operations for and that have not answered yet.
+        claims: The value of `Claims.count` when the frame was packed.
     """
 
     __slots__ = ("claims", "groups", "packed_at", "unanswered")
@@ -80,9 +83,9 @@ class Call(asyncio.Future[Answer]):
         "where",
     )
     places: KeyRange
-    """Of a SESSION read that has a route: a range that contains what it reads."""
+    """A range that contains everything the call reads. It is set when a SESSION read is routed."""
     origin: Origin
-    """Of a call with a binding: the cluster of its latest attempt."""
+    """The cluster of the latest attempt. It is set only if the call has a binding."""
 
     def __init__(
         self,
@@ -103,7 +106,9 @@ class Call(asyncio.Future[Answer]):
         self.namespace = namespace
         self.where = where  # routes the call: a key, or a place if is_place
         self.is_place = is_place
-        self.paced = False  # part of a list with few calls in flight: never refused because the queue is long
+        # A paced call belongs to a bulk operation with few calls in flight, so it is never refused because
+        # the queue is long.
+        self.paced = False
         self.key = key  # Operation.key: empty for scans, ranges and transactions
         self.kind = kind
         self.level = level
@@ -111,17 +116,17 @@ class Call(asyncio.Future[Answer]):
         self.deadline = deadline
         self.table = table  # the session's table of unfinished calls that contains this one
         self.binding: Binding | None = None
-        self.not_after = 0  # of a write; fixed at its first attempt
-        self.alone = False  # it must not be a row of columns
-        self.frame: Frame | None = None  # None: not sent in this attempt
-        self.attempts = 0  # failed ones
+        self.not_after = 0  # for writes only; fixed at the first attempt
+        self.alone = False  # if set, the call must not be packed into a GetMany or PutMany
+        self.frame: Frame | None = None  # None until the current attempt is sent
+        self.attempts = 0  # the number of failed attempts
         self.queued_at = 0.0  # when the current attempt began to wait for a frame
         self.tried = 0  # bit set of the nodes that failed it
         self.node = 0  # the last node asked
         self.group = 0  # the group that node was asked for
-        self.is_forwarded = False  # that node takes it to the shard
+        self.is_forwarded = False  # whether that node forwards the call to the shard
         self.in_doubt = False  # an attempt may have taken effect
-        self.failures: Attempts | None = None  # made at the first one, which most calls never have
+        self.failures: Attempts | None = None  # created at the first failure, since most calls have none
 
     def bind(self, binding: Binding) -> None:
         """Ties the call to the binding's cluster. If there is none yet, the call's answer decides it."""
@@ -135,18 +140,19 @@ class Call(asyncio.Future[Answer]):
             self.add_done_callback(record_answer)
 
     def encode(self) -> bytes:
-        """The call as an operation of its own."""
+        """Encodes the call as a standalone operation."""
         tail = b"" if self.level else wire.not_after(self.not_after)
         return wire.operation(self.sequence, self.key, tail, wire.encoded(self.kind))
 
     def make_linearizable(self) -> None:
-        """For a SESSION read that no token can serve."""
+        """Upgrades a SESSION read to LINEARIZABLE, for cases that no token can cover."""
         self.level = Level.LINEARIZABLE
         self.kind = wire.as_linearizable(wire.encoded(self.kind))
 
     def final_outcome(self, failure: HoldfastError) -> Outcome | None:
-        """Whether the operation had an effect, if it ends with this failure: refused only if every attempt
-        was.
+        """Returns the outcome to report if the call ends with this failure.
+
+        A write counts as refused only if every attempt was refused.
         """
         if self.level != WRITE:
             return Outcome.REFUSED  # a read has no effect
@@ -156,9 +162,11 @@ class Call(asyncio.Future[Answer]):
         return Outcome.REFUSED if outcome is Outcome.UNKNOWN and wire.only_reads(self.kind) else outcome
 
     def deadline_error(self, connection_failure: str, unreached: str = "") -> HoldfastError:
-        """The most telling error for a call without an answer.
+        """Returns the most informative error for a call that has reached its deadline.
 
-        connection_failure: the session's latest. unreached: the address whose connection the call waits for.
+        Args:
+            connection_failure: The session's latest connection failure.
+            unreached: The address that the call is waiting to connect to, if any.
         """
         message = f"no answer within {seconds_text(self.deadline - self.started)}"
         if self.frame is not None:
@@ -177,9 +185,9 @@ class Call(asyncio.Future[Answer]):
 
 
 class HedgedRead:
-    """Takes the place of a read that was also sent to another node, until this node's answer arrives.
+    """A placeholder for a read that was also sent to another node.
 
-    The answer is then dropped: the caller gets that of the other node.
+    When the first node's answer arrives, it is dropped, because the caller gets the other node's answer.
     """
 
     __slots__ = ("frame", "level", "sequence", "table")
@@ -191,12 +199,15 @@ class HedgedRead:
         self.table: dict[int, Call] = {}
 
     def done(self) -> bool:
-        """Always true: no caller waits for this answer."""
+        """Returns True, because no caller waits for this answer."""
         return True
 
 
 class Deadlines:
-    """One timer for tables of calls. Their owner calls `arm` for each deadline before `next_at`."""
+    """Expires the calls in several tables with a single timer.
+
+    The owner of the tables must call `arm` for each deadline that is earlier than `next_at`.
+    """
 
     def __init__(self, tables: Sequence[dict[int, Call]], expire: Callable[[Call], None]) -> None:
         self.next_at = _NEVER
@@ -206,13 +217,11 @@ class Deadlines:
         self._timer: asyncio.TimerHandle | None = None
 
     def arm(self, deadline: float) -> None:
-        """Sets the timer."""
         self.cancel()
         self.next_at = max(deadline, self._loop.time() + PRECISION_S)
         self._timer = self._loop.call_at(self.next_at, self._sweep)
 
     def cancel(self) -> None:
-        """Stops the timer."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self.next_at = None, _NEVER

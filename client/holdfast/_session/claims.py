@@ -1,14 +1,17 @@
-"""What a session must not fall behind, although no answer has put it into the session's token.
+"""Tracks claims: state that a session must not fall behind, but that is not in its own token.
 
-    an imported entry            may be false, so it is kept apart. SESSION reads send it too.
-    a range seen without token   from a node of release 0.4.0, or a unary call. SESSION reads of it are
-                                 LINEARIZABLE.
+There are two kinds of claim:
 
-A claim ends when the session's token covers it, or when a linearizable read of its range has succeeded that
-was sent after the claim was made. That read has seen all that the claim can stand for. So a false claim costs
-one slow read.
+- An entry imported from another token may be false, so it is kept separately. SESSION reads send it along
+  with the session's token.
+- A range may have been seen without a token, from a node of release 0.4.0 or in a unary call. SESSION reads
+  of that range become LINEARIZABLE.
 
-Pure. Ranges are of positions, as in `token.py`.
+A claim ends when the session's token covers it, or when a linearizable read of its range, sent after the
+claim was made, succeeds. Such a read has seen everything that the claim can stand for, so a false claim costs
+only one slow read.
+
+This module does no I/O. Its ranges consist of positions, as in `token.py`.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from typing import Final, NamedTuple
 from holdfast.token import Token, TokenEntry
 
 UNKNOWN_GROUP: Final = 1 << 64
-"""In the entry of a range that was seen without a token. No real group is as late."""
+"""The group id for a range that was seen without a token. It is higher than any real id."""
 
 
 class Span(NamedTuple):
@@ -38,13 +41,14 @@ class Claims:
     """The claims of one session.
 
     Attributes:
-        count: how many were ever made. A read notes it when it is sent.
+        count: The number of claims ever made. A read records it when it is sent.
     """
 
     def __init__(self) -> None:
         self.count = 0
-        # By range and group: the claim with the highest index, and perhaps a later one with a lower index.
-        # If these two were one, a false index would live for as long as true ones keep coming.
+        # For each range and group, this holds the claim with the highest index, and possibly a later claim
+        # with a lower index. If the two were merged, a false index would survive for as long as true ones
+        # kept coming.
         self._claims: dict[tuple[bytes, bytes, int], list[_Claim]] = {}
 
     def __len__(self) -> int:
@@ -73,7 +77,10 @@ class Claims:
         return [name for name in self._claims if name[0] < span.end and span.start < name[1]]
 
     def within(self, span: Span, seen: Token) -> list[TokenEntry]:
-        """The claims on these positions, cut to them. Drops those that the session's token covers by now."""
+        """Returns the claims that overlap `span`, clipped to it.
+
+        Claims that the token `seen` already covers are dropped.
+        """
         found = []
         for name in self._overlapping(span):
             entry = self._claims[name][0].entry
@@ -84,12 +91,15 @@ class Claims:
         return found
 
     def imported(self) -> Iterator[TokenEntry]:
-        """The claims that a token can express."""
+        """Returns the imported entries, which are the only claims that a token can express."""
         entries = (claims[0].entry for claims in self._claims.values())
         return (entry for entry in entries if entry.group != UNKNOWN_GROUP)
 
     def settle(self, span: Span, count: int) -> None:
-        """A linearizable read of this range has succeeded. count: the attribute when it was sent."""
+        """Drops the claims on `span` that a successful linearizable read has made unnecessary.
+
+        `count` is the value of `Claims.count` when the read was sent. Later claims are kept.
+        """
         for name in self._overlapping(span):
             for claim in self._claims.pop(name):
                 entry = claim.entry

@@ -28,7 +28,7 @@ def origin_of(welcome: Any) -> Origin:
 
 
 def token_mismatch(token: Token, origin: Origin, address: str) -> HoldfastError | None:
-    """Returns the error for a node of another cluster than the token's, or None if the two fit."""
+    """Returns an error if the node and the token belong to different clusters, or else None."""
     if token.cluster_id and token.cluster_id != origin.cluster_id:
         message = (
             f"the node at {address} belongs to cluster {origin.cluster_id!r},"
@@ -43,7 +43,7 @@ def token_mismatch(token: Token, origin: Origin, address: str) -> HoldfastError 
 async def check_peer(
     stream: BytesStream, hello: bytes, own: Origin, address: str, streams: StreamPool
 ) -> None:
-    """Raises TransportError unless a node of the session's cluster answers the hello."""
+    """Sends a hello, and raises TransportError unless a node of the session's cluster answers it."""
     await stream.write(hello)
     try:
         first = await within_running_time(streams.welcome_s(address), stream.read())
@@ -59,7 +59,10 @@ async def check_peer(
 
 
 class ClusterIdentity:
-    """The result of the latest attempt to connect to each address. `learned` is always those of the map."""
+    """The result of the latest attempt to connect to each address.
+
+    In all methods, `learned` holds the addresses from the shard map.
+    """
 
     def __init__(self) -> None:
         self.endpoints: Sequence[str] = ()
@@ -98,17 +101,17 @@ class ClusterIdentity:
         self._rejecting.clear()
 
     def is_own(self, address: str, own: Origin) -> bool:
-        """Whether the address counts for the session's cluster, as one that was not tried does."""
+        """Returns whether the address leads to the session's cluster, or has not been tried yet."""
         return self._found.get(address, own) == own
 
     def is_behind_proxy(self, learned: Collection[str]) -> bool:
-        """Whether no endpoint is the address of a node."""
+        """Returns whether none of the endpoints is a node's own address."""
         return bool(self.endpoints) and set(self.endpoints).isdisjoint(learned)
 
     def trusts_rejection(self, address: str) -> bool:
-        """Whether a node that rejects the client's credentials speaks for the session's cluster.
+        """Returns whether a node that rejects the client's credentials speaks for the session's cluster.
 
-        It names no cluster, and at a learned address it may belong to any.
+        A rejection names no cluster, and a node at a learned address could belong to any cluster.
         """
         return address in self._served or not self._rejecting.isdisjoint(self.endpoints)
 

@@ -1,8 +1,8 @@
-"""Why a session has no connection, for its errors, and the wait for its first one.
+"""Tracks why a session has no connection, and lets callers wait for the first connection.
 
-A *mistake* is a failure that waiting does not mend: a node rejects the API token or belongs to another
-cluster, or at all endpoints TLS fails or a proxy denies access. Before the first connection it ends every
-wait at once. The session keeps trying, so it connects when the mistake is mended.
+A *mistake* is a configuration error that waiting does not fix: a node rejects the API token or belongs to
+another cluster, or TLS fails or a proxy denies access at every endpoint. Before the first connection, a
+mistake ends every wait immediately. The session keeps trying, so it connects once the mistake is corrected.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ DIAGNOSE_EVERY_S: Final = 1.0  # for each address
 
 
 class ConnectionFailures:
-    """See the module docstring.
+    """Records a session's failed connection attempts, so that its errors can explain them.
 
     Attributes:
-        first_connection: set once a node has answered. It stays set.
+        first_connection: An event that is set once a node has answered, and stays set.
     """
 
     def __init__(
         self, channels: Channels, spawn: Spawn, log: SessionLog, on_news: Callable[[], None]
     ) -> None:
-        """on_news: called at the first connection, and at each mistake before it."""
+        """Registers `on_news`, which is called on the first connection and on each mistake before it."""
         self.latest = ""
         self.first_connection = asyncio.Event()
         self._channels = channels
@@ -42,18 +42,18 @@ class ConnectionFailures:
         self._endpoints: Sequence[str] = ()
         self._source = ""
         self._rejections: dict[str, HoldfastError] = {}  # by address
-        self._denials: dict[str, HoldfastError] = {}  # of proxies, by address
+        self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
         self._causes: dict[str, str] = {}  # by address: why TLS prevents a connection
         self._diagnose_at: dict[str, float] = {}
         self._news = asyncio.Event()
         self._is_closed = False
 
     def __str__(self) -> str:
-        """What helps most."""
+        """Describes a TLS failure if there is one, and otherwise the latest failure."""
         return next((f"{address}: {why}" for address, why in self._causes.items()), self.latest)
 
     def connected(self, address: str) -> None:
-        """The node at the address has answered."""
+        """Records that the node at the address has answered."""
         self._denials.pop(address, None)
         self._causes.pop(address, None)
         self._diagnose_at.pop(address, None)
@@ -62,7 +62,10 @@ class ConnectionFailures:
             self._announce()
 
     def not_connected(self, address: str, why: str, rejection: HoldfastError | None = None) -> None:
-        """An attempt to connect has failed. rejection: the mistake, if the node has answered."""
+        """Records a failed connection attempt.
+
+        If the node answered, `rejection` is the mistake that its answer revealed.
+        """
         if rejection is not None and not self.first_connection.is_set():
             self._rejections[address] = rejection
             self._announce()
@@ -84,7 +87,7 @@ class ConnectionFailures:
                 self._announce()
 
     def denial(self) -> HoldfastError | None:
-        """A new error if proxies deny access at all endpoints."""
+        """Returns a new error if proxies deny access at all endpoints, or else None."""
         if self._endpoints and self._denials.keys() >= set(self._endpoints):
             return copy.copy(self._denials[self._endpoints[0]])
         return None
@@ -100,11 +103,11 @@ class ConnectionFailures:
     # ---- before the first connection ----
 
     def begin(self, endpoints: Sequence[str], source: str) -> None:
-        """The session starts to connect. source: where the endpoints come from, for errors."""
+        """Records the endpoints that the session connects to, and their `source` for error messages."""
         self._endpoints, self._source = endpoints, source
 
     def mistake(self) -> HoldfastError | None:
-        """A new error for the mistake that prevents the first connection, if there is one."""
+        """Returns a new error for the mistake that prevents the first connection, if there is one."""
         if self.first_connection.is_set():
             return None
         if self._rejections:
@@ -120,7 +123,7 @@ class ConnectionFailures:
         self._on_news()
 
     def no_answer(self, timeout_s: float) -> HoldfastError:
-        """The error of a wait for the first connection that has run out of time."""
+        """Returns the error for a timeout while waiting for the first connection."""
         where = ", ".join(self._endpoints) + (f" ({self._source})" if self._source else "")
         why = f": {self}" if str(self) else ""
         return error(Reason.DEADLINE, f"no node of {where} answered within {seconds_text(timeout_s)}{why}")

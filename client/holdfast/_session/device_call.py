@@ -11,14 +11,20 @@ from holdfast._shared.protocol import wire
 
 
 class OlderNodeError(Exception):
-    """Ends a call whose node takes no device operations. doubt_began: as in `unary.call`."""
+    """Ends a call whose node does not accept device operations on the stream.
+
+    `doubt_began` has the same meaning as in `unary.call`.
+    """
 
     def __init__(self, doubt_began: float) -> None:
         self.doubt_began = doubt_began
 
 
 class DeviceCall(Call):
-    """Its `key` is the device's name, which routes and orders the call but is not sent as Operation.key."""
+    """A call that gets, updates or deletes a device.
+
+    Its `key` is the device's name, which routes and orders the call but is not sent as Operation.key.
+    """
 
     __slots__ = ("_sent_at",)
     _sent_at: float

@@ -1,12 +1,14 @@
-"""Keeps the order of a key's writes while a node forwards them.
+"""Keeps the writes to a key in order while a node forwards them.
 
-Forwarded frames have no order, and a write that goes straight to the leader would overtake them. So the
-forwarded writes of a key take turns. A turn has those that queue at one stream before the first of them is
-sent. Later writes of the key, on whichever route, wait until all of the turn have their outcome.
+Forwarded frames are unordered, and a write that goes straight to the leader would overtake them. The
+forwarded writes to a key therefore take turns. A turn consists of the writes that are queued on one stream
+before the first of them is sent. Later writes to the key, whatever their route, wait until every write in the
+turn has an outcome.
 
-A node orders the writes of a device only within a frame, even at the leader. Each of them has its own turn.
+A node orders the writes to a device only within a frame, even on the leader, so each of these writes has its
+own turn.
 
-Invariant: a write waits only for earlier ones, as in `retry_queue.py`. So the two cannot block each other.
+Invariant: a write waits only for earlier writes, as in `retry_queue.py`, so the two cannot deadlock.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class _Turn:
         self.waiting: list[Call] = []
 
     def has_room_for(self, call: Call) -> bool:
-        """Whether the call would follow the others in the same queue."""
+        """Returns whether the call can join this turn by following the other writes in the same queue."""
         if type(self.first) is DeviceCall:
             return False
         is_queued = self.first.frame is None and not self.first.done()
@@ -47,7 +49,10 @@ class ForwardedWrites:
         self._send = send
 
     def may_send(self, call: Call) -> bool:
-        """Takes a write of one key whose route is chosen. False: it waits, and is given to `send` later."""
+        """Registers a routed single-key write, and returns whether it can be sent now.
+
+        Otherwise the write waits for its turn, and is passed to `send` later.
+        """
         name = call.namespace, call.key
         turn = self.turns.get(name)
         if turn is None:

@@ -22,20 +22,20 @@ DISCOVER_S: Final = 0.05  # between two requests for a map that has a newly seen
 
 
 class MapListener(Protocol):
-    """Receives the result of a request: the session."""
+    """Receives the results of map requests. The session implements it."""
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs `work` in the background."""
 
     def learn_map(self, newer: ShardMap) -> None:
-        """A node has sent its shard map."""
+        """Handles a shard map that a node has sent."""
 
     def note_connection_failure(self, what: str) -> None:
-        """The request failed."""
+        """Records why a map request failed."""
 
 
 class MapRefresh:
-    """Requests of one session for the shard map."""
+    """Fetches the shard map for one session."""
 
     def __init__(self, streams: StreamPool, channels: Channels, listener: MapListener) -> None:
         self._streams = streams
@@ -49,13 +49,13 @@ class MapRefresh:
         """When a node last sent its map, or refused to."""
 
     def ask(self, address: str = "") -> None:
-        """Asks the node at `address`, or any connected one, unless a request is in progress."""
+        """Requests the map from `address` or any connected node, unless a request is in progress."""
         if not self._is_asking:
             self._is_asking = True
             self._listener.spawn(self._ask(address))
 
     def ask_for_new_group(self, address: str) -> None:
-        """The node at `address` answered for a group that the known map does not have: its map is newer."""
+        """Requests the map from a node that answered for an unknown group, since its map is newer."""
         now = self._loop.time()
         if now >= self._discover_at:
             self._discover_at = now + DISCOVER_S

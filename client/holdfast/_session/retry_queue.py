@@ -24,23 +24,21 @@ _SEQUENCE = attrgetter("sequence")
 
 
 class RetryQueue:
-    """Operations that wait for their next attempt. `send` receives those that are due, ordered by
-    sequence.
-    """
+    """Holds operations until their next attempt is due, then passes them to `send` in sequence order."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, send: Callable[[list[Call]], None]) -> None:
         self.retried_writes: dict[tuple[str, bytes], Call] = {}
-        """(namespace, key) -> the earliest write to it that is being retried, until it has its outcome."""
+        """The earliest write that is being retried for each (namespace, key), until it has an outcome."""
         self._blocked: dict[tuple[str, bytes], list[Call]] = {}  # writes that wait for that outcome
         self._loop = loop
         self._send = send
-        self._slots: dict[int, list[Call]] = {}  # by the time they are due; 0: immediately
+        self._slots: dict[int, list[Call]] = {}  # by due time; slot 0 is due immediately
 
     def add(self, call: Call, after_s: float, *, has_hint: bool = False) -> None:
-        """Sends a call again after a pause. It waits longer if an earlier write to its key is being retried.
+        """Schedules a retry after `after_s`, or later if an earlier write to the key is being retried.
 
-        has_hint: the call follows a hint. All calls with the same hint take the same way, so they stay in
-        order.
+        Set `has_hint` if the call follows a redirect. All calls with the same hint take the same route, so
+        they stay in order without waiting.
         """
         if call.level == WRITE and call.key and not self._is_first(call) and not has_hint:
             self.block(call)
@@ -57,7 +55,7 @@ class RetryQueue:
             self._loop.call_soon(self._send_slot, 0)
 
     def _is_first(self, call: Call) -> bool:
-        """Whether no earlier write to the call's key is being retried."""
+        """Registers a retried write, and returns whether it is the earliest one for its key."""
         first = self.retried_writes.setdefault((call.namespace, call.key), call)
         if first is call:
             call.remove_done_callback(self._release)
@@ -65,7 +63,7 @@ class RetryQueue:
         return call.sequence <= first.sequence
 
     def block(self, call: Call) -> bool:
-        """Lets a write wait if another write to its key is being retried. False: there is none."""
+        """Holds back a write if another write to its key is being retried, and returns whether it did."""
         name = call.namespace, call.key
         if name not in self.retried_writes:
             return False
@@ -73,7 +71,7 @@ class RetryQueue:
         return True
 
     def _release(self, first: Any) -> None:
-        """The write has its outcome: sends the writes that waited for it."""
+        """Sends the writes that were waiting for the outcome of `first`."""
         name = first.namespace, first.key
         if self.retried_writes.get(name) is first:
             del self.retried_writes[name]

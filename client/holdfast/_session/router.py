@@ -2,16 +2,18 @@
 
 Invariants:
 
-- A node that failed is not chosen while another replica may answer, but it is never excluded for good. A
+- A node that failed is not chosen while another replica may answer, but it is never excluded permanently. A
   replica that refused a read gets no more reads until its next turn.
-- A leader without a stream stays the leader while a node forwards. One that has just gone silent does not:
-  a node that forwarded to it would wait for it once more, while the others elect a new one.
-- The latest known group serves a key: group ids only grow over the life of a key. So groups learned from a
-  WRONG_SHARD answer replace those of any map that does not know them yet, even if only some are known.
+- A leader without a stream still counts as the leader as long as another node can forward to it. A leader
+  that has just gone silent does not, because the forwarding node would wait for it all over again while the
+  others elect a new one.
+- The latest known group serves a key, because group ids only grow over the life of a key. Groups learned from
+  a WRONG_SHARD error therefore override any map that lacks them, even if only some of the new groups are
+  known.
 
 All this is only a hint: a wrong choice costs a redirect, never a wrong answer.
 
-Sends nothing and reads no clock: `now` is the caller's monotonic time in seconds.
+The router sends nothing and reads no clock. `now` is the caller's monotonic time in seconds.
 """
 
 from __future__ import annotations
@@ -23,8 +25,8 @@ from typing import Any, Final
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 
-# About how long one replica of a shard serves all reads of a client that any replica may serve. Reads at the
-# same time then share frames, and find a replica that is awake.
+# Roughly how long a client uses one replica for all the reads that any replica of the shard may serve.
+# Concurrent reads then share frames, and find a replica that is awake.
 READER_TURN_S: Final = 0.05
 # How long a node counts as suspect after a failure: doubles with each failure in a row. A node that stopped
 # answering gets the maximum immediately: the others name it as leader until they have elected a new one.
@@ -48,13 +50,14 @@ class Router:
     """The shard map, the leaders and the health of nodes, as one session knows them."""
 
     def __init__(self, turn: int = 0) -> None:
-        """turn: the replica to start with. It differs between clients, or all would start with the same
-        one.
+        """Creates a router whose rotation among replicas starts at `turn`.
+
+        Each client passes a different value, so that they do not all start with the same replica.
         """
         self.map = ShardMap(0, ())
         self.is_restricted = False  # the map has only the namespaces that the user has permissions on
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
-        self.forwarders: set[int] = set()  # those of them that take operations to any shard
+        self.forwarders: set[int] = set()  # ready nodes that forward operations to any shard
         self.reached: set[int] = set()  # nodes that have ever been ready
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
@@ -72,14 +75,14 @@ class Router:
     # ---- the map ----
 
     def learn_map(self, newer: ShardMap, now: float) -> tuple[Shard, ...]:
-        """Takes over a map unless the known one is newer. Returns the shards of newly discovered groups."""
+        """Adopts a map unless the known one is newer. Returns the shards of newly discovered groups."""
         if newer.epoch < self.map.epoch or not newer.shards:
             return ()
         ahead = [shard for shard in self.map.shards if newer.group(shard.group) is None]
         return self._adopt(newer.overlaid(ahead) if ahead else newer, now)
 
     def missing(self, namespace: str) -> HoldfastError:
-        """The error for a namespace that is not in the map."""
+        """Returns the error for a namespace that is not in the map."""
         if self.is_restricted:
             message = (
                 f"this user has no permission on namespace {namespace!r}, or it does not exist: ask an"
@@ -120,24 +123,28 @@ class Router:
         return fresh
 
     def is_new_group(self, shard: Shard, now: float) -> bool:
-        """Whether the shard's group was discovered a moment ago: it may have no leader yet."""
+        """Returns whether the shard's group was discovered so recently that it may have no leader yet."""
         return now < self._new_until.get(shard.group, 0.0)
 
     def nodes(self) -> dict[int, str]:
-        """All nodes of the map with their addresses."""
+        """Returns the address of each node in the map, by node id."""
         return {replica.node: replica.address for shard in self.map.shards for replica in shard.replicas}
 
     # ---- leaders ----
 
     def learn_leader(self, group: int, node: int, reported_by: int) -> None:
-        """Records a group's leader. Only the leader itself can correct a known one that can be asked."""
+        """Records a group's leader.
+
+        While the known leader is reachable, only a node that reports itself as the leader replaces it.
+        """
         known = self._leaders.get(group)
         if node == reported_by or known is None or (self.forwarders and known not in self.ready):
             self._leaders[group] = node
 
     def learn_from_failure(self, failure: HoldfastError, shard: Shard, node: int, now: float) -> bool:
-        """Updates the shard's leader after a failed call. True: `node` named another node that can be
-        asked.
+        """Updates the shard's leader after a failed call.
+
+        Returns True if `node` named another node that is worth trying.
         """
         if failure.reason is Reason.NOT_LEADER:
             return self.not_leader(shard, node, failure.leader, now)
@@ -146,12 +153,15 @@ class Router:
         return False
 
     def may_have_moved(self, failure: HoldfastError, shard: Shard) -> bool:
-        """Whether the failure names a leader at an unknown address, or at one that has stopped answering."""
+        """Returns whether the error names a leader whose address is unknown or has stopped answering."""
         hint = next((r.node for r in shard.replicas if r.address == failure.leader), None)
         return bool(failure.leader) and (hint is None or (hint in self._suspect and hint not in self.ready))
 
     def not_leader(self, shard: Shard, node: int, leader_address: str, now: float) -> bool:
-        """`node` reported that it does not lead. True: it named another node that can be asked."""
+        """Records that `node` is not the leader.
+
+        Returns True if it named another node that is worth trying.
+        """
         self.forget_leader(shard.group, node)
         hint = next((r.node for r in shard.replicas if r.address == leader_address), None)
         if hint is None or hint == node or not self._may_lead(hint, now):
@@ -160,26 +170,24 @@ class Router:
         return True
 
     def forget_leader(self, group: int, node: int) -> None:
-        """`node` cannot act as the group's leader. The next call asks other replicas."""
+        """Stops treating `node` as the group's leader, so that the next call tries other replicas."""
         if self._leaders.get(group) == node:
             del self._leaders[group]
 
     def forwarding_failed(self, failure: HoldfastError, shard: Shard) -> None:
-        """A node has not found a leader for the shard either."""
+        """Forgets the shard's leader if the forwarding node could not find one either."""
         if failure.reason in _CANNOT_LEAD or failure.reason is Reason.NOT_LEADER:
             self._leaders.pop(shard.group, None)
 
     def _may_lead(self, node: int, now: float) -> bool:
-        """Whether to choose the node if it is said to lead."""
+        """Returns whether the node is worth trying when it is reported to be the leader."""
         return not self._is_down(node, now) or self.may_bypass(node, now)
 
     def leader_of(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """The node for writes and linearizable reads: the leader, or a replica that may know it.
+        """Returns the node for writes and linearizable reads: the leader, or a replica that may know it.
 
-        Args:
-            shard: the shard.
-            now: monotonic seconds.
-            tried: bit set of nodes that failed the call. If no leader is known, others are preferred.
+        `tried` is a bit set of the nodes where the call has failed. If no leader is known, other nodes are
+        preferred.
         """
         node = self._leaders.get(shard.group)
         if node is not None and (node in self.ready or self._may_lead(node, now)):
@@ -189,21 +197,21 @@ class Router:
     # ---- nodes without a stream ----
 
     def may_bypass(self, node: int, now: float) -> bool:
-        """Whether the node has no stream, and another one can take its calls."""
+        """Returns whether the node has no stream, and another node can forward its calls."""
         has_just_gone_silent = now < self._failed_from.get(node, now)
         return bool(self.forwarders) and node not in self.ready and not has_just_gone_silent
 
     def distant_leader(self, shard: Shard, now: float) -> int:
-        """The shard's leader, if it is reached by forwarding. Otherwise 0."""
+        """Returns the shard's leader if it is reached through forwarding, or 0 otherwise."""
         node = self._leaders.get(shard.group, 0)
         return node if node and self.may_bypass(node, now) else 0
 
     def has_ready_replica(self, shard: Shard) -> bool:
-        """Whether any replica of the shard has a stream."""
+        """Returns whether any replica of the shard has a ready stream."""
         return bool(self._readers_of(shard))
 
     def stand_in(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """The node that takes the place of one that is bypassed. A replica is preferred: it knows the leader.
+        """Chooses a substitute for a bypassed node, preferring a replica because it knows the leader.
 
         The choice is stable, so that calls share frames.
         """
@@ -217,12 +225,10 @@ class Router:
     # ---- replicas ----
 
     def reader_of(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """The replica for reads that any replica may serve: the same one for a while, then the next.
+        """Chooses the replica for a read that any replica may serve.
 
-        Args:
-            shard: the shard.
-            now: monotonic seconds.
-            tried: bit set of nodes that failed the call.
+        The choice stays the same for a while, and then moves on to the next replica. `tried` is a bit set of
+        the nodes where the call has failed.
         """
         readers = self._readers_of(shard)
         if not readers or tried:
@@ -232,7 +238,7 @@ class Router:
         return readers[self._reader_turn % len(readers)]
 
     def refused_read(self, shard: Shard, node: int, now: float) -> None:
-        """`node` refused such a read. If it is its turn, the turn ends."""
+        """Moves reads on to the next replica if `node`, which refused a read, is the current one."""
         readers = self._readers_of(shard)
         if readers and readers[self._reader_turn % len(readers)] == node:
             self._end_reader_turn(now)
@@ -251,7 +257,7 @@ class Router:
         self._reader_turn_ends = now + READER_TURN_S * self._random.uniform(0.5, 1.5)
 
     def has_other_reader(self, shard: Shard, node: int, tried: int) -> bool:
-        """Whether another replica than `node` is ready, answers, and has not failed the call."""
+        """Returns whether a replica other than `node` is ready, responsive, and not in `tried`."""
         return any(
             r.node != node
             and r.node in self.ready
@@ -261,20 +267,20 @@ class Router:
         )
 
     def has_untried(self, shard: Shard, now: float, tried: int) -> bool:
-        """Whether a replica that may answer has not been asked yet."""
+        """Returns whether there is a replica that has not been tried and is not down."""
         return any(not (tried >> r.node & 1 or self._is_down(r.node, now)) for r in shard.replicas)
 
     def _is_down(self, node: int, now: float) -> bool:
-        """Whether the node failed and has no stream since. A call to it would wait for a connection."""
+        """Returns whether the node failed recently and has not reconnected, so a call would have to wait."""
         return node not in self.ready and self.is_suspect(node, now)
 
     def next_replica(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """Another replica at each call, among the best ones. For watches, and when no leader is known.
+        """Returns the best replicas in rotation, for watches and for calls without a known leader.
 
-        Preferred are, in this order, replicas that are not down, have not failed the call, are not suspect,
-        and are ready. A node that is down ranks behind one that failed the call: a leader whose process is
-        suspended still accepts the connection and then answers nothing for a second, in which the others
-        elect a new one.
+        In order of importance, it prefers replicas that are not down, have not failed the call, are not
+        suspect, and are ready. A node that is down ranks below one that failed the call, because a suspended
+        leader still accepts connections and then stays silent for a second, during which the others elect a
+        new leader.
         """
         self._turn += 1
 
@@ -290,7 +296,7 @@ class Router:
     # ---- health ----
 
     def mark_ready(self, node: int, *, forwards: bool = False) -> None:
-        """The node has accepted a new stream."""
+        """Records that the node has accepted a new stream."""
         self.ready.add(node)
         self.reached.add(node)
         if forwards:
@@ -298,23 +304,23 @@ class Router:
         self._readers.clear()
 
     def mark_healthy(self, node: int) -> None:
-        """The node has answered an operation. Its past failures no longer count."""
+        """Clears the node's past failures after it has answered an operation."""
         if self._suspect:
             self._suspect.pop(node, None)
 
     def mark_unresponsive(self, node: int) -> None:
-        """The node owes answers and sends none. Until it does, other replicas serve reads."""
+        """Diverts reads to other replicas until the node sends its outstanding answers."""
         if node not in self._unresponsive:
             self._unresponsive.add(node)
             self._readers.clear()
 
     def mark_responsive(self, node: int) -> None:
-        """The node sends answers again."""
+        """Records that the node is answering again."""
         self._unresponsive.discard(node)
         self._readers.clear()
 
     def mark_lost(self, node: int, now: float, *, was_unresponsive: bool = False) -> None:
-        """The node's stream has ended. Other replicas are preferred until it accepts a new one."""
+        """Records that the node's stream has ended. Other replicas are preferred until it reconnects."""
         silent_until = now + SILENT_S if node in self.ready else self._failed_from.get(node, now)
         self._failed_from[node] = max(now, silent_until) if was_unresponsive else now
         was_ready = node in self.ready
@@ -331,12 +337,12 @@ class Router:
                 del self._leaders[group]
 
     def is_suspect(self, node: int, now: float) -> bool:
-        """Whether the node failed a moment ago."""
+        """Returns whether the node has failed recently."""
         found = self._suspect.get(node)
         return found is not None and now < found[0]
 
     def has_failed(self, node: int, since: float, now: float) -> bool:
-        """Whether the node has lost its stream since then, and has no new one.
+        """Returns whether the node has lost its stream since the given time, and has no new one.
 
         A node that failed earlier may be back: nothing connects to it until a call needs it. One that answers
         only pings has not failed: during an election, all followers hold their calls.
@@ -345,17 +351,17 @@ class Router:
         return is_lost and since <= self._failed_from[node] <= now
 
     def reconnect_pause_s(self, node: int, now: float) -> float:
-        """How long to wait before connecting. The retries of all calls then share one attempt."""
+        """Returns how long to wait before reconnecting, so that all retries share one attempt."""
         if self.ready or self.failures_in_a_row(node) < RECONNECT_FAILURES:
             return 0.0
         return max(0.0, self._lost_at[node] + RECONNECT_PAUSE_S - now)
 
     def failures_in_a_row(self, node: int) -> int:
-        """How often the node's stream ended since it last answered an operation."""
+        """Returns how often the node's stream has ended since the node last answered an operation."""
         return self._suspect.get(node, (0.0, 0))[1]
 
     def unconnected(self, shards: Iterable[Shard], now: float) -> dict[int, str]:
-        """Nodes of these shards (id and address) that have no stream and are not suspect."""
+        """Returns the addresses, by id, of these shards' nodes that have no stream and are not suspect."""
         return {
             replica.node: replica.address
             for shard in shards

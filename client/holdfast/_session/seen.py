@@ -1,6 +1,6 @@
-"""What a session has seen, and what that demands of its SESSION reads.
+"""Tracks what a session has seen, which determines what its SESSION reads must see.
 
-Invariant: whatever a program is given has been added here before, with its token or without one.
+Invariant: every result is recorded here, with or without a token, before the program receives it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry
 
 
 def span_of(namespace: str, places: KeyRange) -> Span:
-    """The positions of these places."""
+    """Converts a range of places in a namespace to a range of positions."""
     end = position(namespace, places.end) if places.end else namespace_span(namespace)[1]
     return Span(position(namespace, places.start), end)
 
@@ -24,8 +24,8 @@ class Seen:
     """The token of a session, and its claims.
 
     Attributes:
-        token: of the answers that it has received itself.
-        is_full: something has not fitted, so all SESSION reads must be LINEARIZABLE.
+        token: The token built from the answers that the session itself has received.
+        is_full: Whether an entry did not fit, in which case all SESSION reads must be LINEARIZABLE.
     """
 
     def __init__(self, token: Token) -> None:
@@ -35,11 +35,11 @@ class Seen:
 
     @property
     def origin(self) -> Origin:
-        """The cluster in which it was seen."""
+        """The cluster that the token belongs to."""
         return Origin(self.token.cluster_id, self.token.incarnation)
 
     def add(self, entry: TokenEntry) -> None:
-        """Adds the entry of an answer."""
+        """Adds the token entry from a response."""
         try:
             if not self.token.raise_to(entry):
                 self.is_full = True
@@ -47,17 +47,20 @@ class Seen:
             self.is_full = True  # a defect of the node: later reads become stronger, never weaker
 
     def add_encoded(self, data: bytes, span: Span) -> None:
-        """Adds the token of a unary call or of its stream. span: what it has shown, in case it has none."""
+        """Adds the encoded token from a unary call or its stream.
+
+        If there is no usable token, it claims `span`, the range that the call has shown.
+        """
         try:
             token = wire.token_from_bytes(data)
             if token.entries and self.token.merge(token):
                 return
         except BadTokenError:
-            pass  # of an incarnation that the session does not follow yet
+            pass  # the token is from an incarnation that the session does not follow yet
         self.claims.add_unknown(span)
 
     def add_imported(self, other: Token) -> None:
-        """Adds the token of another session. Raises BadTokenError if that is of another cluster."""
+        """Adds the token of another session. Raises BadTokenError if it is from another cluster."""
         self.token.merge(Token(other.cluster_id, incarnation=other.incarnation))
         for entry in other.entries:
             if len(self.claims) > 2 * ENTRIES_MAX:
@@ -66,7 +69,7 @@ class Seen:
                 self.claims.add(entry)
 
     def exported(self) -> Token | None:
-        """The token for another session. None: not all of it fits."""
+        """Returns a token to pass to another session, or None if the entries do not all fit."""
         if self.is_full:
             return None
         try:
@@ -75,21 +78,21 @@ class Seen:
             return None
 
     def is_claimed(self, span: Span) -> bool:
-        """Whether a read of these positions depends on a claim."""
+        """Returns whether a read of these positions depends on a claim."""
         return bool(self.claims.within(span, self.token))
 
     def needs_leader(self, span: Span) -> bool:
-        """Whether no token can describe what a SESSION read of these positions must see."""
+        """Returns whether no token can describe what a SESSION read of these positions must see."""
         claimed = self.claims.within(span, self.token)
         return self.is_full or any(entry.group == UNKNOWN_GROUP for entry in claimed)
 
     def latest_group(self, span: Span) -> int:
-        """The latest group that the token or an imported entry has for these positions; 0: none."""
+        """Returns the latest group for these positions in the token or imported entries, or 0 if none."""
         entries = (*self.token.overlapping(*span), *self.claims.within(span, self.token))
         return max((entry.group for entry in entries if entry.group != UNKNOWN_GROUP), default=0)
 
     def token_for(self, spans: Iterable[Span]) -> Token:
-        """The token for SESSION reads of these positions."""
+        """Returns the token to send with SESSION reads of these positions."""
         entries: list[TokenEntry] = []
         for span in spans:
             entries += self.token.overlapping(*span)
@@ -97,7 +100,7 @@ class Seen:
                 entries += (e for e in self.claims.within(span, self.token) if e.group != UNKNOWN_GROUP)
         try:
             return self._token_of(entries)
-        except BadTokenError:  # too many: one entry that demands as much as each of them
+        except BadTokenError:  # too many entries, so use one that is at least as strict as all of them
             self.is_full = True
             group, index = max((entry.group, entry.index) for entry in entries)
             start, end = min(entry.start for entry in entries), max(entry.end for entry in entries)

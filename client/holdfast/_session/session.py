@@ -71,16 +71,17 @@ REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded agai
 POLICY_VALID_S: Final = 60.0
 THROTTLE_GRACE_MS: Final = 750  # see StreamResponse.throttled
 PACED_SHARE: Final = 0.2
-"""After this part of its time, a call of a list that a limit refuses goes back to the list, which retries it.
+"""The share of its timeout after which a paced call that hits a limit stops retrying.
 
-If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
+The call then goes back to its bulk operation, which retries it. If all such calls kept trying, the node would
+answer ever more slowly, and writes would end with an unknown outcome.
 """
 _SERVED: Final = ((Served, ServedByLease), (ServedDirectly, ServedDirectlyByLease))
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
 
 def _tracer() -> Tracer | None:
-    """None unless the program has imported OpenTelemetry."""
+    """Returns a tracer if the program has imported OpenTelemetry, or else None."""
     if sys.modules.get("opentelemetry.trace") is None:
         return None
     try:
@@ -93,7 +94,7 @@ def _tracer() -> Tracer | None:
 
 
 def _leaders_named(failure: HoldfastError, shard: Shard) -> dict[int, str]:
-    """The id and address of the replica that a NOT_LEADER names, if any."""
+    """Returns the id and address of the replica that a NOT_LEADER error names, if any."""
     named = failure.leader if failure.reason is Reason.NOT_LEADER else ""
     return {replica.node: replica.address for replica in shard.replicas if replica.address == named}
 
@@ -114,7 +115,7 @@ class Session:
         self.channels = channels or Channels()
         self.channels.check_peer = self._check_peer
         self.closed = False
-        self.binding: Binding | None = None  # of all calls, in place of that of their context
+        self.binding: Binding | None = None  # applies to all calls, and overrides that of their context
         self.tracer = _tracer()
         self._identity = ClusterIdentity()
         self._address_checks: asyncio.Task[None] | None = None
@@ -139,7 +140,7 @@ class Session:
         self._failures = ConnectionFailures(self.channels, self.spawn, self.log, self._route_early_calls)
         self._name = name
         self._never_evicts_until: dict[str, float] = {}
-        self.has_queues = False  # the cluster has their feature level
+        self.has_queues = False  # whether the cluster's feature level supports change queues
         self._stored: dict[str, tuple[bytes, ...]] = {}
         self._stored_epoch = 0
         self._dialer = DirectDialer(self.channels)
@@ -147,7 +148,7 @@ class Session:
 
     @property
     def token(self) -> Token:
-        """That of the session's own answers. It also names the cluster and its incarnation."""
+        """The token built from the session's own answers. It also names the cluster and its incarnation."""
         return self.seen.token
 
     @property
@@ -158,7 +159,7 @@ class Session:
     # ---- life cycle ----
 
     def start(self, endpoints: Sequence[str], source: str = "") -> None:
-        """Connects in the background. source: where the endpoints come from, for errors."""
+        """Starts connecting in the background. `source` names the origin of the endpoints in errors."""
         self.streams.endpoints = self._identity.endpoints = endpoints
         self._failures.begin(endpoints, source)
         self.spawn(self._connect_first())
@@ -176,7 +177,10 @@ class Session:
         return self._failures.first_connection.is_set()
 
     async def wait_for_cluster(self, timeout_s: float | None) -> None:
-        """Waits until `has_connected`. Raises HoldfastError (refused): no answer in time, or a mistake."""
+        """Waits for the first connection.
+
+        Raises HoldfastError (refused) on a timeout or a configuration mistake.
+        """
         if not self.has_connected:
             await self._failures.wait_for_first(timeout_s)
 
@@ -208,7 +212,7 @@ class Session:
             self._closing = self._loop.create_task(self.close())
 
     def check_usable(self) -> None:
-        """Raises HoldfastError (refused) if the session is closed or belongs to another process."""
+        """Checks that the session is open and belongs to this process, or raises HoldfastError (refused)."""
         if self.closed:
             raise error(Reason.STOPPED, "the client is closed")
         self.process.check()
@@ -237,8 +241,9 @@ class Session:
     ) -> asyncio.Future[Answer]:
         """Starts an operation and returns the future of its answer.
 
-        `where` routes it: a key, whose place is computed for each attempt from the current map; or, with
-        is_place, the place itself. paced: see `Call.paced`. make: the class of the call.
+        The operation is routed by `where`. That is a key, whose place is computed from the current map for
+        each attempt, or the place itself if `is_place` is set. `paced` sets `Call.paced`, and `make` is the
+        class of the call to create.
         """
         if self.closed or self.process.forks != fork_guard.count():
             self.check_usable()
@@ -266,9 +271,10 @@ class Session:
     def prepare(
         self, namespace: str, where: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float
     ) -> tuple[Call, NodeStream] | None:
-        """Starts a call that its caller sends itself, to the node of the stream. None: use `submit`.
+        """Prepares a call that the caller sends itself, and returns it with the target node's stream.
 
-        It does not touch the event loop. The caller removes the call from its table, or gives it to `adopt`.
+        Returns None if the caller must use `submit` instead. This method does not touch the event loop. The
+        caller either removes the call from its table or passes it to `adopt`.
         """
         shard, now = self.router.map.locate(namespace, where), self._loop.time()
         if shard is None or self.closed or self._writes or self._reads or CURRENT_BINDING.get():
@@ -300,7 +306,7 @@ class Session:
         return call, stream
 
     def adopt(self, call: Call, stream: NodeStream, failure: HoldfastError | None) -> None:
-        """Continues a prepared call after its attempt has failed. failure None: nothing was sent."""
+        """Takes over a prepared call whose attempt failed, or was never sent if `failure` is None."""
         if call.deadline < self._deadlines.next_at and not self.closed:
             self._deadlines.arm(call.deadline)
         if self.tracer is not None:
@@ -360,7 +366,11 @@ class Session:
         stream.push(call, now)
 
     def _reader_for(self, call: Call, shard: Shard, now: float) -> int:
-        """The node for a read that any replica may serve. After a refusal, only the leader may be able to."""
+        """Chooses the node for a read that any replica may serve.
+
+        A retry prefers a leader that is reached through forwarding, because after a refusal only the leader
+        may be able to answer.
+        """
         node = self.router.reader_of(shard, now, call.tried)
         if now >= self._connect_at:
             self._connect_at = now + CONNECT_PAUSE_S
@@ -368,7 +378,10 @@ class Session:
         return (self.router.distant_leader(shard, now) or node) if call.attempts else node
 
     def _route_without_shard(self, call: Call) -> None:
-        """Before the first connection the call just waits."""
+        """Retries or fails a call whose shard is not in the map.
+
+        Before the first connection, the call just waits.
+        """
         if self.has_connected and not self.has_map_since(call.started):
             waited_s = self._loop.time() - call.started  # only a node can tell that the namespace is missing
             self.refresh_map()
@@ -386,7 +399,7 @@ class Session:
             self._fail(call, mistake)
 
     def _route_around(self, call: Call, shard: Shard, now: float) -> NodeStream:
-        """The stream for a call whose node has no ready one: that of another node, or the one to wait for."""
+        """Returns the stream for a call whose node is not ready: another node's, or the one to wait for."""
         router, node = self.router, call.node
         address = shard.address_of(node) or shard.replicas[0].address
         if not router.may_bypass(node, now):
@@ -395,7 +408,7 @@ class Session:
         if own is not None and own.is_awaited:
             if call.deadline - now >= pacing.HURRIED_S:
                 return own
-            self.stop_awaiting(own)  # so that it does not overtake those that wait
+            self.stop_awaiting(own)  # so that this call does not overtake the waiting ones
         call.node = router.stand_in(shard, now, call.tried)
         call.tried |= 1 << node
         # While no leader is known, a replica can answer as well as the one that was chosen.
@@ -403,7 +416,7 @@ class Session:
         return self.streams.by_node[call.node]
 
     def _prepare_session_read(self, call: Call, shard: Shard) -> None:
-        """Notes which places its token must cover. Makes it LINEARIZABLE if no token will do."""
+        """Records the places that the read's token must cover, or makes it LINEARIZABLE if none can."""
         call.places = shard.range if call.key else wire.scanned_places(call.kind, is_hashed=bool(shard.units))
         seen = self.seen
         if (seen.is_full or seen.claims) and seen.needs_leader(span_of(call.namespace, call.places)):
@@ -418,9 +431,9 @@ class Session:
                     self._allow_for(call, call.failures.silences, now)
 
     def _allow_for(self, call: Call, silences: int, now: float) -> None:
-        """Gives the call time for a large value, at a node that has welcomed the session since it began.
+        """Gives the call extra time for a large value, if its node connected after the call began.
 
-        Any other node may have frozen together with those that the call has lost.
+        Any other node may have frozen together with the nodes where the call has already failed.
         """
         stream = self.streams.by_node.get(call.node)
         if stream is not None and stream.ready and stream.created_at > call.started:
@@ -435,14 +448,14 @@ class Session:
             call.table.pop(call.sequence, None)
             return
         now = self._loop.time()
-        # Whatever the reason: a node that forwards makes attempts of its own.
+        # This applies to every reason, because a node that forwards makes attempts of its own.
         call.in_doubt |= call.level == WRITE and failure.outcome is Outcome.UNKNOWN
         if failure.reason is Reason.UNAUTHENTICATED and self.channels.has_newer_token(stream.address):
             stream.abandon("the API token has changed")
             failure = error(Reason.STOPPED, failure.message)
         call.frame = None
         call.tried |= 1 << stream.node
-        if failure.shards and failure.reason is not Reason.BUSY:  # BUSY: an undecided merge
+        if failure.shards and failure.reason is not Reason.BUSY:  # with BUSY, a merge is still undecided
             self.learn_shards(failure.shards)
         place = call.where if call.is_place else self.map.units_of(call.namespace).placed(call.where)
         shard = self.map.at(call.namespace, place)
@@ -479,7 +492,7 @@ class Session:
             self.streams.rebalance(stream.address)
 
     def _learn_from_failure(self, call: Call, shard: Shard, node: int, failure: HoldfastError) -> bool:
-        """Updates the choice of nodes for the shard. True: the failure names a leader that can be asked."""
+        """Updates the routing for the shard. Returns True if the error names a leader worth trying."""
         router, now = self.router, self._loop.time()
         if failure.reason is Reason.CROSS_SHARD or router.may_have_moved(failure, shard):
             self.refresh_map()  # the caller plans its next request with the map, or the leader has moved
@@ -495,7 +508,7 @@ class Session:
         return has_hint
 
     def _reencode(self, call: Call, failure: HoldfastError, now: float) -> bool:
-        """Encodes a write again and retries it, if the old bytes had no effect and never will. True: it did.
+        """Re-encodes and retries a write whose old bytes can have no effect. Returns whether it did.
 
         There are two such cases:
 
@@ -522,7 +535,7 @@ class Session:
         return True
 
     def _retry_or_fail(self, call: Call, failure: HoldfastError, **facts: bool) -> None:
-        """facts: see `retry.Attempts.failed`."""
+        """Schedules a retry of the call or fails it, as `retry.Attempts.failed` decides given `facts`."""
         is_write = call.level == WRITE
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
@@ -571,7 +584,7 @@ class Session:
         return self.router.map
 
     def is_map_behind(self, namespace: str) -> bool:
-        """Whether the session has seen a later group of the namespace than its map has.
+        """Returns whether the session has seen a later group of the namespace than its map has.
 
         The namespace may then have been created again with other units, so the map's places may be wrong.
         """
@@ -586,11 +599,11 @@ class Session:
             self._map_refresh.ask()
 
     def has_map_since(self, moment: float) -> bool:
-        """Whether a node has answered a request for the map since then."""
+        """Returns whether a node has answered a request for the map since `moment`."""
         return self._map_refresh.answered_at >= moment
 
     def learn_map(self, newer: ShardMap) -> None:
-        """Takes over a map that a node has sent, unless the known one is newer."""
+        """Adopts a map that a node has sent, unless the known one is newer."""
         self._map_refresh.answered_at = self._loop.time()
         fresh = self.router.learn_map(newer, self._loop.time())
         self.log.new_map(self.router.map, fresh)
@@ -620,9 +633,10 @@ class Session:
     clock_ms = staticmethod(elapsed_ms)
 
     def heard_ms(self, group: int | None, is_write: bool) -> float:
-        """When the group (None: any) last answered a write, or a read that needs its leader.
+        """Returns when the group last answered a write, or a read that needs its leader.
 
-        While a rate limit explains the silence, that is now.
+        If `group` is None, any group counts. While a rate limit explains the silence, the result is the
+        current time.
         """
         if (now_ms := elapsed_ms()) < self._throttled_until_ms:
             return now_ms
@@ -633,19 +647,25 @@ class Session:
         return self._heard_ms.get((group, is_write), -math.inf)
 
     def is_cut_off(self, group: int, within_s: float) -> bool:
-        """Whether no election can help: most replicas have failed within this time, or no node is known."""
+        """Returns whether the client is cut off from the group, so that no election can help.
+
+        That is the case if most replicas have failed in the last `within_s` seconds, or if no node is known.
+        """
         shard = self.map.group(group)
         if shard is None:
             return not self.streams.ready() and bool(self._failures.latest)
         now = self._loop.time()
         nodes = {replica.node for replica in shard.replicas}
         if self.router.forwarders and self._identity.is_behind_proxy(self.router.nodes().values()):
-            nodes &= self.router.reached  # the others may be well
+            nodes &= self.router.reached  # the others may be healthy
         failed = sum(self.router.has_failed(node, now - within_s, now) for node in nodes)
         return 2 * failed > len(shard.replicas)
 
     def ping(self, group: int) -> asyncio.Event:
-        """Pings all connected nodes, and dials the group's others. The next message sets the result."""
+        """Pings all connected nodes, and dials the group's other nodes.
+
+        Returns an event that is set by the next message from any node.
+        """
         self._any_message.clear()
         shard = self.map.group(group)
         for replica in shard.replicas if shard else ():
@@ -658,16 +678,16 @@ class Session:
         return self._any_message
 
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:
-        """Those whose keys a consumer stores in a database. None: not known before the first connection."""
+        """Returns the prefixes that consumers store in a database, or None before the first connection."""
         return self._stored.get(namespace, ()) if self.has_connected else None
 
     @property
     def may_lack_news(self) -> bool:
-        """Whether no node can notify it of a new consumer now."""
+        """Whether the session could miss a new consumer, because no node is connected to announce it."""
         return self.has_queues and not self.streams.ready()
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
-        """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""
+        """Returns whether the namespace evicts keys, caching a negative result. Raises HoldfastError."""
         if self._loop.time() < self._never_evicts_until.get(namespace, 0.0):
             return False
         found = wire.evictions(await unary.call(self, wire.LIST_NAMESPACES, b"", timeout_s))
@@ -680,7 +700,7 @@ class Session:
     async def renew_apart(
         self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
     ) -> bool:
-        """Renews a lease by a unary call, which waits for no stream. False: the lease has ended."""
+        """Renews a lease with a unary call, which waits for no stream. Returns False if it has ended."""
         request, seen = wire.renewal(namespace, key, revision, ttl_ms), self.seen
         is_ours, token = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
         for entry in token.entries:
@@ -739,7 +759,7 @@ class Session:
             self._route_all(waiting)
 
     def on_stored(self, stored: Any) -> None:
-        """Takes over the StoredPrefixes of a node, unless another node has sent newer ones."""
+        """Adopts a node's StoredPrefixes, unless another node has sent newer ones."""
         if stored.epoch >= self._stored_epoch:
             found: dict[str, tuple[bytes, ...]] = {}
             for each in stored.prefixes:
@@ -747,12 +767,12 @@ class Session:
             self.has_queues, self._stored, self._stored_epoch = True, found, stored.epoch
 
     def on_throttled(self, pause_ms: float) -> None:
-        """See `StreamListener`."""
+        """Records that a rate limit is delaying calls, so that `heard_ms` does not report silence."""
         self._throttled_until_ms = max(self._throttled_until_ms, elapsed_ms() + pause_ms + THROTTLE_GRACE_MS)
 
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that waited for the welcome to other nodes."""
-        if stream.node not in self.router.ready:  # at another address
+        if stream.node not in self.router.ready:  # it may be ready at another address
             self.router.mark_lost(stream.node, self._loop.time())
         for call in unsent:
             lost = retry.connection_lost(f"no welcome yet from {stream.address}", sent=False, is_write=False)
@@ -760,7 +780,7 @@ class Session:
         self._retry_queue.flush()
 
     def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """Sends the calls that the node did not receive to other nodes. This counts as no failed attempt."""
+        """Reroutes the calls that the node did not receive, without counting a failed attempt."""
         self.streams.remove(stream)
         self._identity.record_loss(self._loop.time())
         if not stream.is_retired:
@@ -830,7 +850,10 @@ class Session:
         return self.seen.claims.count
 
     def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
-        """Sends calls alone that their columns have not answered. This counts as no failed attempt."""
+        """Resends individually the calls that a GetMany or PutMany left unanswered.
+
+        This does not count as a failed attempt.
+        """
         self._budget.succeeded(answered)
         for call in left:
             if isinstance(call, Call) and not call.done():
@@ -861,7 +884,7 @@ class Session:
         self.router.mark_responsive(stream.node)
 
     def frame_header(self, session_reads: Sequence[Call]) -> tuple[bytes, int]:
-        """The part of the token that concerns these reads of one namespace, and answered_below."""
+        """Returns the part of the token that these reads of one namespace need, and `answered_below`."""
         answered_below = next(iter(self._writes), self._sequence + 1)
         if not session_reads:
             return b"", answered_below
@@ -905,7 +928,11 @@ class Session:
             pause_s = min(2 * pause_s, CHECK_PAUSE_S_MAX)
 
     def _follow(self, welcome: Any) -> None:
-        """Starts over in the cluster that has sent the welcome. It would not recognise a retried write."""
+        """Starts a new session in the cluster that sent the welcome.
+
+        Writes that may have been applied fail as unknown, because the new cluster would not recognise their
+        retries.
+        """
         old, new = self.origin, origin_of(welcome)
         if new.cluster_id == old.cluster_id:
             why = f"cluster {new.cluster_id!r} was created again, as incarnation {new.incarnation}"
@@ -914,7 +941,7 @@ class Session:
             why = f"cluster {old.cluster_id!r} was replaced by {new.cluster_id!r}: earlier writes may be lost"
         self.log.new_session(why)
         for call in list(self._writes.values()):
-            call.not_after = 0  # it is of a clock that no longer exists
+            call.not_after = 0  # it refers to a clock that no longer exists
             if call.in_doubt or call.frame is not None:
                 self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
         for stream in self.streams.by_address.values():

@@ -27,7 +27,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard, ShardMap
 
 SLOW_S: Final = 0.5  # an election of the default configuration takes less
-LOOK_S: Final = 0.5  # between two looks at the unfinished operations, while some of them fail
+LOOK_S: Final = 0.5  # between two checks of the unfinished operations, while some of them fail
 REPEAT_S_MIN: Final = 1.0  # before the same line is repeated; doubles up to the maximum
 REPEAT_S_MAX: Final = 60.0
 LISTED_MAX: Final = 3  # causes or shards in one line
@@ -38,9 +38,9 @@ LOGGER.addHandler(logging.NullHandler())  # otherwise Python prints warnings of 
 
 
 class RepeatLimit:
-    """Decides when a line about something that lasts or repeats is written again: after 1 s, 2 s, 4 s, ...
+    """Rate-limits a recurring log line, by repeating it after 1 s, 2 s, 4 s and so on.
 
-    After REPEAT_S_MAX without a request it counts as new.
+    A line that has not come up for `REPEAT_S_MAX` counts as new again.
     """
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class RepeatLimit:
         ] = {}  # what -> when it may be repeated, the pause after that
 
     def allows(self, what: str, now: float) -> bool:
-        """Whether to write the line now."""
+        """Returns whether the line about `what` should be logged now."""
         due, pause = self._next.get(what, (now, REPEAT_S_MIN))
         if now < due:
             return False
@@ -66,16 +66,16 @@ class SessionLog:
         self._unfinished = unfinished
         self._loop = asyncio.get_running_loop()
         self._limit = RepeatLimit()
-        self._retries: Counter[str] = Counter()  # since the last look, by reason
+        self._retries: Counter[str] = Counter()  # since the last check, by reason
         self._last_retry = ""
         self._slow_since: float | None = None
         self._has_warned = False  # about the present delay
         self._epoch = 0  # of the latest map
-        self._mistakes: set[Reason] = set()  # that were written
+        self._mistakes: set[Reason] = set()  # the mistakes that were already logged
         self._timer: asyncio.TimerHandle | None = None
 
     def _write(self, level: int, what: str, text: str, *arguments: object) -> None:
-        """Writes a line, or at DEBUG if there was one about `what` a moment ago."""
+        """Logs a line, lowering it to DEBUG if there was a recent line about `what`."""
         if LOGGER.isEnabledFor(level):
             is_news = self._limit.allows(what, self._loop.time())
             LOGGER.log(level if is_news else logging.DEBUG, text, *arguments)
@@ -83,21 +83,21 @@ class SessionLog:
     # ---- nodes and shards ----
 
     def connected(self, node: int, address: str) -> None:
-        """The node has accepted a stream."""
+        """Logs that a node has accepted a stream."""
         self._write(logging.INFO, f"connected {address}", "connected to node %d at %s", node, address)
 
     def not_connected(self, address: str, why: str) -> None:
-        """An attempt to connect has failed."""
+        """Logs a failed connection attempt."""
         self._write(logging.WARNING, f"failed {address}", "cannot connect to %s: %s", address, _line(why))
 
     def mistake(self, mistake: HoldfastError) -> None:
-        """A wrong setting prevents the first connection. Each kind is written once."""
+        """Logs a configuration error that prevents the first connection, once for each reason."""
         if mistake.reason not in self._mistakes:
             self._mistakes.add(mistake.reason)
             LOGGER.warning("calls fail until this is corrected: %s", _line(str(mistake)))
 
     def lost(self, node: int, address: str, why: str, operations: int) -> None:
-        """A connection that was in use has broken."""
+        """Logs the loss of a connection that was in use."""
         text = "lost node %d at %s (%s); sending its %s to others"
         self._write(
             logging.WARNING,
@@ -110,19 +110,19 @@ class SessionLog:
         )
 
     def new_session(self, why: str) -> None:
-        """The session starts over."""
+        """Logs that the session is starting over."""
         self._epoch = 0
         self._write(logging.WARNING, "new session", "%s; continuing with a new session", why)
 
     def leaving(self, node: int, address: str, operations: int) -> None:
-        """The node has announced that it shuts down."""
+        """Logs that a node has announced its shutdown."""
         text = "node %d at %s is shutting down; sending its %s to others"
         self._write(
             logging.INFO, f"leaving {address}", text, node, address, count_text(operations, "operation")
         )
 
     def new_map(self, known: ShardMap, fresh: Sequence[Shard]) -> None:
-        """The session has received a shard map. fresh: its new shards, unless it is the first map."""
+        """Logs a newer shard map. `fresh` holds its new shards, and is empty for the first map."""
         if known.epoch > self._epoch:
             level = logging.INFO if fresh or not self._epoch else logging.DEBUG
             self._epoch = known.epoch
@@ -134,17 +134,17 @@ class SessionLog:
     # ---- watches ----
 
     def near_cache_unwatched(self, prefix: bytes, why: str) -> None:
-        """The watch of a near cache has failed."""
+        """Logs that the watch of a near cache has failed."""
         text = "the near cache cannot follow the keys at %r (%s); it keeps them only briefly until it can"
         self._write(logging.WARNING, f"near {prefix!r}", text, prefix, _line(why))
 
     def watches_moved(self, node: int, why: str) -> None:
-        """The watch stream to a node has ended."""
+        """Logs that the watch stream to a node has ended."""
         text = "watch stream to node %d ended (%s); its watches continue at other nodes"
         self._write(logging.INFO, f"watches {node}", text, node, _line(why))
 
     def watch_waits(self, namespace: str, group: int, attempts: int, why: str) -> None:
-        """No replica accepts the subscription of a watch."""
+        """Logs that no replica accepts a watch's subscription, after `WATCH_ATTEMPTS` attempts."""
         if attempts >= WATCH_ATTEMPTS:
             text = "a watch of namespace %s waits for shard %d, after %d attempts: %s"
             self._write(logging.WARNING, f"watch {group}", text, namespace, group, attempts, _line(why))
@@ -152,13 +152,13 @@ class SessionLog:
     # ---- operations ----
 
     def retried(self, failure: HoldfastError) -> None:
-        """An operation is sent again."""
+        """Counts a retry for the next summary line."""
         self._retries[failure.reason.name] += 1
         self._last_retry = failure.message
         self.look_later()
 
     def look_later(self) -> None:
-        """Operations may wait: writes which, and why, if they still do after LOOK_S."""
+        """Schedules a check that logs which operations are still waiting after `LOOK_S`, and why."""
         if self._timer is None and LOGGER.isEnabledFor(logging.WARNING):
             self._timer = self._loop.call_later(LOOK_S, self._look)
 
@@ -192,7 +192,6 @@ class SessionLog:
             self._slow_since, self._has_warned = None, False
 
     def close(self) -> None:
-        """The session ends."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -218,5 +217,5 @@ def _list(groups: Iterable[int]) -> str:
 
 
 def _line(text: str) -> str:
-    """The text of a node or library as part of one line."""
+    """Collapses whitespace, so that a message from a node or library fits on one line."""
     return " ".join(text.split())

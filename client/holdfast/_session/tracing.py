@@ -1,7 +1,8 @@
-"""Spans for the calls that a program makes within a sampled span. Loaded if the program uses OpenTelemetry.
+"""Creates spans for the calls that a program makes within a sampled span.
 
-They go to the program's own provider, so the SDK has no thread or queue that a fork could break. A span
-names the reason of an error but not its message, which may contain a key.
+This module is loaded only if the program uses OpenTelemetry. Spans go to the program's own provider, so the
+SDK has no thread or queue that a fork could break. A span includes the reason of an error but not its
+message, which may contain a key.
 """
 
 from __future__ import annotations
@@ -21,18 +22,25 @@ from holdfast.errors import HoldfastError, Reason
 (_SPAN,) = trace.set_span_in_context(trace.INVALID_SPAN, context.Context())
 _SUPPRESSED: Final = getattr(context, "_SUPPRESS_INSTRUMENTATION_KEY", "suppress_instrumentation")
 _FLAGS, _SAMPLED = 3, trace.TraceFlags.SAMPLED
-"""A SpanContext is a tuple. Its properties would cost every call 2 % more."""
+"""The index of the flags in a SpanContext tuple, and the flag for sampling.
+
+Using the SpanContext's properties instead would make every call 2 % more expensive.
+"""
 
 _shared = contextvars.ContextVar("holdfast_traceparent", default=b"")
-"""Within `Tracer.span`. It is not in OpenTelemetry's context, of which some vendors keep only the span."""
+"""The traceparent that all calls within `Tracer.span` share.
+
+It is kept outside OpenTelemetry's context, because some vendors preserve only the span of that context.
+"""
 
 
 class Tracer:
-    """Of one session.
+    """Traces the calls of one session.
 
     Attributes:
-        calls: those in progress that are traced, each with its traceparent.
-        traceparent: returns that of the span which `span` has started; outside it, empty bytes.
+        calls: The traced calls in progress, each with its traceparent.
+        traceparent: Returns the traceparent of the enclosing `span` block, or empty bytes outside such a
+            block.
     """
 
     def __init__(self) -> None:
@@ -45,7 +53,10 @@ class Tracer:
         self.traceparent: Callable[[], bytes] = _shared.get
 
     def lacks_span(self) -> bool:
-        """Whether `span` would start one. Not below a span that has ended: tasks outlive their context."""
+        """Returns whether `span` would start a new span.
+
+        It starts none under a span that has ended, because tasks can outlive their context.
+        """
         current = self._current()
         if (outer := current.get(_SPAN)) is None or not (ids := outer.get_span_context())[_FLAGS] & _SAMPLED:
             return False
@@ -53,7 +64,7 @@ class Tracer:
 
     @contextlib.contextmanager
     def span(self, name: str, namespace: str = "") -> Iterator[None]:
-        """One span for all calls within it."""
+        """Starts a single span for all calls within the block."""
         if not self.lacks_span():
             yield
             return
@@ -90,7 +101,10 @@ class Tracer:
             call.add_done_callback(ended)
 
     def background(self) -> contextvars.Context:
-        """For the session's own tasks. Or an instrumentation of gRPC would put endless streams in a trace."""
+        """Returns a context without tracing, for the session's background tasks.
+
+        Otherwise an instrumentation of gRPC would add the session's endless streams to a trace.
+        """
         found = contextvars.copy_context()
         found.run(_shared.set, b"")
         if self._variable:
@@ -108,14 +122,18 @@ class Tracer:
 
 
 def _traceparent(span: trace.Span) -> bytes:
-    """With its tracestate, for `wire.trace_headers`."""
+    """Encodes the span's traceparent and tracestate for `wire.trace_headers`."""
     ids = span.get_span_context()
     parent = b"00-%032x-%016x-%02x" % (ids.trace_id, ids.span_id, ids.trace_flags)
     return b"%b %b" % (parent, ids.trace_state.to_header().encode()) if ids.trace_state else parent
 
 
 def _end(span: trace.Span, problem: BaseException | None) -> None:
-    """A failed condition is an answer: locks and caches get it in their normal work."""
+    """Ends the span and records the error, if any.
+
+    A failed condition does not mark the span as failed, because locks and caches get that result in normal
+    operation.
+    """
     if problem is not None:
         reason = problem.reason if isinstance(problem, HoldfastError) else None
         span.set_attribute("error.type", reason.name if reason else type(problem).__name__)

@@ -52,7 +52,7 @@ class Session(Protocol):
 
 
 class _ClusterReplacedError(Exception):
-    """Ends the attempts of a call, which a HoldfastError with the reason STOPPED would not."""
+    """Stops the retries of a call. A HoldfastError with the reason STOPPED would be retried."""
 
 
 async def call(
@@ -68,15 +68,17 @@ async def call(
     waits_s: float = 0.0,
     doubt_began: float = 0.0,
 ) -> bytes:
-    """Returns the response. Raises HoldfastError.
+    """Makes a unary call to any node, with retries, and returns the response or raises HoldfastError.
 
-    `node` is asked first, if it is alive. `waits_s` is added to the time of each attempt.
+    `node` is tried first if it is alive. `waits_s` is added to the timeout of each attempt.
 
-    A write that nodes deduplicate has `repeated`, which returns the request to send after an unknown outcome,
-    given the ms since that attempt began. Any other write has `once`: it is awaited until the deadline, and
-    repeated only after a refusal. `doubt_began` is the loop's time of an earlier attempt in doubt, if any.
+    For a write that nodes deduplicate, pass `repeated`. It receives the milliseconds since an attempt with an
+    unknown outcome began, and returns the request to send next. For any other write, set `once`: the call
+    then waits until the deadline, and is retried only after a refusal. `doubt_began` is the loop time of an
+    earlier attempt with an unknown outcome, if there was one.
 
-    With `follows`, the call continues in a cluster that replaces the session's, unless in doubt or bound.
+    If `follows` is set, the call continues in a cluster that replaces the session's, unless an attempt is in
+    doubt or the call is bound to the old cluster.
     """
     session.check_usable()
     clock = asyncio.get_running_loop().time
@@ -140,7 +142,10 @@ def _attempt_s(session: Session, timeout_s: float) -> float:
 
 
 async def responses(session: Session, address: str, method: str, request: Any) -> AsyncGenerator[bytes]:
-    """Those of a streaming call, which ends if the node stops answering. Raises TransportError."""
+    """Yields the responses of a server-streaming call.
+
+    Raises TransportError if the call fails or the node stops answering.
+    """
     stream = session.channels.open_responses(address, method, request.SerializeToString())
     try:
         with session.streams.probing(address):
@@ -152,7 +157,7 @@ async def responses(session: Session, address: str, method: str, request: Any) -
 
 
 def addresses(session: Session, preferred: int) -> list[str]:
-    """The nodes that can be asked, the best first. There are none once the session is closed."""
+    """Returns the addresses to try, best first, or an empty list if the session is closed."""
     if session.closed:
         return []
     router, streams, now = session.router, session.streams, asyncio.get_running_loop().time()
@@ -169,13 +174,13 @@ def addresses(session: Session, preferred: int) -> list[str]:
 
 
 def within_reach(session: Session) -> list[str]:
-    """The addresses of the nodes that have a stream, or may have one in a moment."""
+    """Returns the addresses of the nodes that have a stream, or may have one in a moment."""
     nodes = _nodes_by_address(session)
     return [address for address, node in nodes.items() if session.streams.is_within_reach(node)]
 
 
 def _nodes_by_address(session: Session) -> dict[str, int]:
-    """A node that has a stream counts only with the address of that."""
+    """Maps addresses to node ids. A connected node appears only under the address of its stream."""
     router = session.router
     nodes = {address: node for node, address in router.nodes().items() if node not in router.ready}
     nodes |= {stream.address: stream.node for stream in session.streams.ready()}

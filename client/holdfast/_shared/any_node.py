@@ -21,18 +21,22 @@ async def call_any(
     *,
     is_write: bool = False,
 ) -> T:
-    """Returns the first answer. Raises the most telling HoldfastError; its outcome covers all attempts.
+    """Tries the nodes until one succeeds, and returns its response.
 
-    The nodes are asked in rounds, each once in a round. A leader that a refusal names is asked next.
+    The nodes are tried in rounds, once per round. If a refusal names a leader, that leader is tried next.
 
     Args:
-        addresses: the nodes, the best first. A function is asked before each attempt. No nodes: the call
-            ends.
-        send: makes one attempt, given the address and the seconds left. It must keep to a time limit itself.
-            A HoldfastError is a failed attempt; any other exception ends the call.
-        policy: which failures are retried, and for how long.
-        timeout_s: no attempt starts later.
-        is_write: whether the call can have an effect.
+        addresses: The nodes, best first, or a function that returns them before each attempt. The call ends
+            if there are none.
+        send: Makes one attempt, given the address and the seconds left. It must enforce its own timeout. A
+            HoldfastError counts as a failed attempt, and any other exception ends the call.
+        policy: Decides which failures are retried, and for how long.
+        timeout_s: The time after which no attempt is started.
+        is_write: Whether the call can have an effect.
+
+    Raises:
+        HoldfastError: No attempt succeeded. This is the most informative error, and its outcome covers all
+            attempts.
     """
     current = addresses if callable(addresses) else lambda: addresses
     clock = asyncio.get_running_loop().time

@@ -15,12 +15,12 @@ ESCAPED: Final = RESERVED + b"value:"
 ROW: Final = RESERVED + b"row:"
 
 CLAIM_MS: Final = 3000
-"""If a process dies during a load, another one takes over after this time."""
+"""The lifetime of a claim on a load. If the loading process dies, another one then takes over."""
 PLACEHOLDER_MS: Final = 3_600_000
 
 
 def is_claim(value: bytes | None, ttl_ms: int) -> bool:
-    """Whether a key holds the marker of a running load. A marker with a longer TTL is only a placeholder."""
+    """Returns whether a value marks a running load. A marker with a longer TTL is only a placeholder."""
     return value == LOADING and 0 < ttl_ms <= 2 * CLAIM_MS
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 PAUSE_FIRST_S: Final = 0.5
 STEADY_S: Final = 30.0
-"""After a child has run this long, it is restarted immediately."""
+"""How long a child must have run to be restarted without a pause."""
 
 
 async def keep_running(
@@ -23,7 +23,10 @@ async def keep_running(
     stopping: asyncio.Event,
     pause_last_s: float,
 ) -> None:
-    """Returns when `stopping` is set, and leaves the child running. died: is also given the next pause."""
+    """Starts a child and restarts it whenever it dies, until `stopping` is set.
+
+    The last child is left running. `died` is called with each dead child and the pause before the next start.
+    """
     clock, pause_s = asyncio.get_running_loop().time, 0.0
     while not stopping.is_set():
         child, began = await start(), clock()
@@ -37,7 +40,7 @@ async def keep_running(
 
 
 async def ends_before(waiting: Awaitable[object], event: asyncio.Event) -> bool:
-    """Waits for the first of the two, and cancels the other. False if the event is set by then."""
+    """Waits for `waiting` or `event`, and cancels the other. Returns False if the event is set."""
     tasks = asyncio.ensure_future(waiting), asyncio.ensure_future(event.wait())
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

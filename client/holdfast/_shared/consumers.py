@@ -21,7 +21,7 @@ DISCARDED: Final = "its last change was discarded; write or remove the key again
 
 
 def settings_problem(consumer: Any) -> tuple[str, str] | None:
-    """The field of a holdfast.v1.Consumer that is wrong, and a message that names it."""
+    """Returns the first invalid field of a holdfast.v1.Consumer and an error message, or None."""
     problems = {
         "name": not NAMESPACE.match(consumer.name)
         and f"must have 1..64 characters of [a-z0-9._-], with a letter or digit at each end,"
@@ -41,7 +41,7 @@ def settings_problem(consumer: Any) -> tuple[str, str] | None:
 
 
 def has_consumers_text(namespace: str, consumers: Sequence[str]) -> str:
-    """Why a namespace must not be deleted or replaced."""
+    """Returns the message that explains why consumers prevent deleting or replacing a namespace."""
     return (
         f"namespace {namespace} has consumers, which would lose their unconfirmed changes:"
         f" {', '.join(consumers)}. {drop_advice(namespace, consumers[0])}"

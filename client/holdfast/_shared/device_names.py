@@ -16,7 +16,11 @@ from urllib.parse import quote, unquote
 from holdfast._redaction import has_token
 
 DEVICE_BYTES_MAX: Final = 768
-"""Ditto allows the most: 256 UTF-16 units, each up to 3 bytes in UTF-8. AWS and Azure allow 128 of ASCII."""
+"""The maximum length of a device's name.
+
+Ditto allows the longest names: 256 UTF-16 units, each up to 3 bytes in UTF-8. AWS and Azure allow 128 ASCII
+characters.
+"""
 USER_NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 USER_PATTERN: Final = re.compile(r"[A-Za-z0-9._@-]{0,63}\*")
 URI_START: Final = "holdfast:device:"
@@ -25,7 +29,10 @@ _SIGNED_TOKEN: Final = re.compile(r"holdfast_[0-9a-f]{16}_([0-9a-f]{64})([0-9a-f
 
 
 def name_problem(device: str, user: str = "") -> str:
-    """Why no credential of the user can name this device; empty: one can. user: empty if it names none."""
+    """Returns why a credential of `user` cannot name this device, or "" if it can.
+
+    `user` is empty if the credential names no user.
+    """
     if user and not (USER_NAME.fullmatch(user) or USER_PATTERN.fullmatch(user)):
         return (
             f"{user[:80]!r} is not a valid user name, which is 1 to 64 of A-Z a-z 0-9 . _ @ -, and may end"
@@ -45,12 +52,18 @@ def name_problem(device: str, user: str = "") -> str:
 
 
 def uri_of(user: str, device: str) -> str:
-    """For a certificate. user: empty for the one that covers the device's name."""
+    """Returns the URI for a device's certificate.
+
+    An empty `user` stands for the user whose pattern covers the device's name.
+    """
     return f"{URI_START}{user}:{quote(device, safe=':')}"
 
 
 def named_in(uri: str) -> tuple[str, str]:
-    """The user and the device of a URI that begins with URI_START. `name_problem` judges them."""
+    """Returns the user and device in a URI that begins with `URI_START`.
+
+    Use `name_problem` to validate them.
+    """
     user, _, device = uri.removeprefix(URI_START).partition(":")
     return user, unquote(device, errors="surrogateescape")
 
@@ -64,7 +77,7 @@ class SignedToken(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> SignedToken | None:
-        """None: it has another form."""
+        """Parses a signed token, or returns None if the text has another form."""
         found = _SIGNED_TOKEN.fullmatch(text)
         try:
             key, signature, device = map(bytes.fromhex, found.groups() if found else ())
@@ -78,15 +91,15 @@ class SignedToken(NamedTuple):
 
 
 def signed_bytes(device: str) -> bytes:
-    """What the signature of a token covers."""
+    """Returns the bytes that the signature of a device's token covers."""
     return f"holdfast device token\0{device}".encode()
 
 
 def id_of(public_key: bytes) -> str:
-    """The id of all tokens that a key signs. It is the same in every cluster."""
+    """Returns the id shared by all tokens that a key signs. It is the same in every cluster."""
     return hashlib.sha256(public_key).hexdigest()[:16]
 
 
 def revocation_key(device: str, token_id: str = "") -> str:
-    """Listed among the revoked keys for all credentials of a device, or for its signed token with this id."""
+    """Returns the revocation list entry for all of a device's credentials, or for one signed token."""
     return hashlib.sha256(f"{token_id}/{device}".encode()).hexdigest()

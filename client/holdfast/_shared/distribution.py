@@ -11,20 +11,20 @@ NAME = "holdfast-cache"
 
 
 def install_command(extra: str) -> str:
-    """The command that adds an extra to this installation, quoted for every shell."""
+    """Returns the command that adds an extra to this installation, quoted for every shell."""
     return f"pip install '{NAME}[{extra}]'"
 
 
 def installed_version() -> str:
-    """The version in the metadata of the environment, or "unknown" if there is none."""
+    """Returns the version in the package metadata, or "unknown" if there is none."""
     return _version_of(NAME) or "unknown"  # a source tree that is not installed
 
 
 def conflict() -> str | None:
-    """What to do if a distribution `holdfast` is installed too; usually None.
+    """Returns advice if a distribution named `holdfast` is also installed, or else None.
 
-    Release 0.1.0 had this name, as the other project has. Its files have the names of ours: uninstalling it
-    later would remove them.
+    Release 0.1.0 used that name, as the unrelated project does. Its files have the same names as ours, so
+    uninstalling it later would remove them.
     """
     if _version_of(NAME) is None or _version_of("holdfast") is None:
         return None

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 GONE_AFTER_S: Final = 60.0
-"""A cluster that has not answered for this long is no longer assumed to be just restarting."""
+"""How long a silent cluster is assumed to be merely restarting."""
 
 
 class Origin(NamedTuple):

@@ -1,4 +1,4 @@
-"""The host is the unit of failure: no change gives one host the majority of a group's replicas.
+"""Enforces the host rule: no change may give one host the majority of a group's replicas.
 
 Such a host would acknowledge writes alone, and its loss would stop the group. The rule holds in a cluster of
 three or more hosts, for groups of three or more replicas. Everything that chooses replicas asks `HostRule`
@@ -16,29 +16,30 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 PEER_PORT_ABOVE: Final = 10_000
-"""By default, other nodes connect to a node so far above its main port."""
+"""The default offset from a node's main port to its peer port."""
 HOSTS_MIN: Final = 3
 REPLICAS_MIN: Final = 3
-"""With fewer hosts or replicas, no placement survives the loss of every host."""
+"""The minimums for the rule to apply. With fewer, some host is always a single point of failure."""
 HOST_ADVICE: Final = (
     "Start, uncordon or add a node on another host, or make room there. A host that is permanently gone"
     " still counts until all its nodes are drained or removed"
 )
-"""For a change that waits because of the rule."""
+"""The advice for a change that is waiting because of the rule."""
 
 Pick = Callable[[Sequence[int], Sequence[int]], int]
 """Given the nodes chosen so far and the candidates, returns the best candidate."""
 
 
 def host_of(address: str) -> str:
-    """The host of HOST:PORT, in one spelling."""
+    """Returns the normalized host of a HOST:PORT address."""
     return address.rpartition(":")[0].strip("[]").lower().removesuffix(".")
 
 
 def is_named(name: str, address: str) -> bool:
-    """Whether an operator's HOST or HOST:PORT means the node at this address.
+    """Returns whether an operator's HOST or HOST:PORT refers to the node at this address.
 
-    Case, a final dot and the spelling of an IPv6 address do not matter. That needs brackets only with a port.
+    Case, a trailing dot and the spelling of an IPv6 address do not matter. An IPv6 address needs brackets
+    only if it has a port.
     """
     host, port = _spelled(host_of(address)), address.rpartition(":")[2]
     has_port = name.count(":") == 1 or "]:" in name
@@ -55,7 +56,7 @@ def _spelled(host: str) -> str:
 
 
 def peer_address(address: str, peer_port: int = 0) -> str:
-    """The address for other nodes that belongs to a validated gRPC address. peer_port 0: the default."""
+    """Returns the peer address for a validated gRPC address. A `peer_port` of 0 selects the default."""
     host, _, port = address.rpartition(":")
     return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
 
@@ -72,11 +73,11 @@ class HostRule:
     """
 
     def __init__(self, addresses: Mapping[int, str], staying: Iterable[int]) -> None:
-        """Counts the hosts.
+        """Determines the host of each node, and whether there are enough hosts for the rule to apply.
 
         Args:
-            addresses: of all nodes that hold a replica or could get one, by id.
-            staying: the members that are not being drained, whether they are up or down.
+            addresses: The addresses of all nodes that hold a replica or could get one, by id.
+            staying: The members that are not being drained, whether they are up or down.
         """
         self._hosts = {node: host_of(address) for node, address in addresses.items()}
         self.applies = len({self._hosts[node] for node in staying}) >= HOSTS_MIN
@@ -85,31 +86,31 @@ class HostRule:
         return self._hosts[node]
 
     def counts(self, nodes: Iterable[int]) -> Counter[str]:
-        """How many of these nodes each host has."""
+        """Counts how many of these nodes each host has."""
         return Counter(self._hosts[node] for node in nodes)
 
     def limit(self, count: int) -> int:
-        """How many of a group's `count` replicas one host may hold."""
+        """Returns how many of a group's `count` replicas one host may hold."""
         return count // 2 if self.applies and count >= REPLICAS_MIN else count
 
     # ---- judging replicas ------------------------------------------------------------------------------
 
     def excess(self, replicas: Collection[int]) -> int:
-        """How many replicas the fullest host holds above the limit; 0: the group obeys the rule."""
+        """Returns how many replicas the fullest host holds above the limit, or 0 if the rule is obeyed."""
         limit = self.limit(len(replicas))
         if limit == len(replicas):
             return 0
         return max(0, self._most(replicas) - limit)
 
     def majority_host(self, replicas: Collection[int]) -> str | None:
-        """The host that holds more replicas than the limit."""
+        """Returns the host that holds more replicas than the limit, if any."""
         if not self.excess(replicas):
             return None
         counts = self.counts(replicas)
         return max(counts, key=counts.__getitem__)
 
     def allows(self, before: Collection[int], after: Collection[int]) -> bool:
-        """Whether a group may change its nodes like this. before: empty for a new group.
+        """Returns whether a group may move from `before`, which is empty for a new group, to `after`.
 
         A group that already breaks the rule may become less crowded, or keep its majority where it is.
         """
@@ -131,17 +132,17 @@ class HostRule:
         return sum(math.comb(count, 2) for count in self.counts(replicas).values())
 
     def majority_text(self, replicas: Collection[int]) -> str:
-        """Such as `2 of 3 replicas on host cache-1`, for replicas that break the rule."""
+        """Describes replicas that break the rule, as in `2 of 3 replicas on host cache-1`."""
         ((host, count),) = self.counts(replicas).most_common(1)
         return f"{count} of {len(replicas)} replicas on host {host}"
 
     # ---- choosing replicas -----------------------------------------------------------------------------
 
     def capacity(self, nodes: Collection[int], wanted: int) -> int:
-        """How many of these nodes count as places for a group that wants so many replicas.
+        """Returns how many of these nodes are usable for a group that wants `wanted` replicas.
 
-        All of them, if the rule permits as many replicas as their number does. Otherwise the highest odd
-        number of replicas that it permits.
+        All of them are usable if the rule is no more restrictive than the number of nodes. Otherwise the
+        result is the highest odd number of replicas that the rule permits.
         """
         if not self.applies or not nodes:
             return len(nodes)
@@ -153,13 +154,13 @@ class HostRule:
         return len(nodes) if permitted == possible[0] else permitted
 
     def with_room(self, chosen: Iterable[int], candidates: Iterable[int], count: int) -> list[int]:
-        """The candidates that are not chosen yet, and whose host may hold another of `count` replicas."""
+        """Returns the unchosen candidates whose host may hold another of `count` replicas."""
         taken = set(chosen)
         counts, limit = self.counts(taken), self.limit(count)
         return [node for node in candidates if node not in taken and counts[self._hosts[node]] < limit]
 
     def trimmed(self, replicas: Iterable[int], count: int) -> list[int]:
-        """The first of these nodes that can stay in a group of `count` replicas."""
+        """Returns the nodes that can stay in a group of `count` replicas, preferring earlier ones."""
         kept: list[int] = []
         for node in replicas:
             if len(kept) < count:
@@ -174,9 +175,9 @@ class HostRule:
         before: Collection[int] = (),
         pick: Pick = _first,
     ) -> tuple[int, ...] | None:
-        """`stays` and some of `takers`, `count` nodes in total; None: the rule allows no such choice.
+        """Extends `stays` to `count` nodes from `takers`, or returns None if the rule prevents it.
 
-        before: the present nodes of the group.
+        `before` holds the group's current nodes.
         """
         chosen, crowded_host = list(stays), self.majority_host(before)
         while len(chosen) < count:

@@ -11,5 +11,5 @@ LEASES: Final = "v1/leases/"
 STATUSES: Final = "v1/status/"
 STATES: Final = "v1/state/"
 PARTS: Final = (DEFINITIONS, LEASES, STATUSES, STATES)
-"""Each is followed by NAMESPACE/NAME."""
+"""The prefixes of a job's keys. Each is followed by NAMESPACE/NAME."""
 WORKERS: Final = "v1/workers/"

@@ -106,7 +106,7 @@ def _stderr_handler() -> logging.Handler:
 
 
 def set_up(level: str, form: str, *, process: str = "node", hide: Callable[[str], str] = redact) -> None:
-    """Sends the log of the process to standard error. Call it once, at start. hide: removes secrets."""
+    """Sends the process's log to standard error, using `hide` to redact secrets. Call it once, at startup."""
     handler = _stderr_handler()
     handler.setFormatter(JsonFormatter(hide) if form == "json" else TextFormatter(hide))
     root = logging.getLogger()

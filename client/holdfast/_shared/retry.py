@@ -1,4 +1,4 @@
-"""The one retry table of SDK, command line and nodes: try again, where and when, or give up with which error.
+"""Decides for the SDK, the command line and nodes whether, where and when to retry a call.
 
 `decide` is the table. `Policy` holds what differs between its callers. `Attempts` applies both to one call.
 
@@ -33,25 +33,29 @@ NAMESPACE_ATTEMPTS: Final = 2  # the map may be older than the namespace
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """What differs between callers. The defaults are those of an operation of the SDK.
+    """The retry settings that differ between callers. The defaults are for the SDK's operations.
 
-    A patience is the time for which a failure is retried. Even with a patience of 0 each node is asked once.
+    Each timeout limits how long one kind of failure is retried. Even with a timeout of 0, each node is tried
+    once.
 
     Attributes:
-        waits_out_busy: False: BUSY from overload goes to the caller. A node that forwards must not hold
-            calls that an overloaded node has refused. A merge is always waited out.
-        repeats_unknown: whether a write may be retried after an attempt with an unknown outcome. This is
-            safe if the shard recognises the write, or if applying it twice does no harm.
-        no_quorum_patience_ms: longer than an election; after that the majority is really lost.
-        disk_full_patience_ms: a leader with a full disk first transfers its leadership.
-        lagging_patience_ms: for replicas that are behind.
-        election_patience_ms: for nodes that know no leader.
-        silence_patience_ms: for nodes that do not answer, counted from the first of these failures in a
-            row. The call then fails with NO_QUORUM.
-        pause_ms_max: the longest pause between two attempts, unless a node asks for more.
-        always_pauses: no retry starts immediately. For callers without a deadline to end a busy loop.
-        busy_spread: the share by which a pause may exceed the time that BUSY names. 0: the node gives each
-            caller a time of its own.
+        waits_out_busy: Whether a BUSY caused by overload is retried rather than returned. A node that
+            forwards must not hold calls that an overloaded node has refused. A merge is always waited out.
+        repeats_unknown: Whether a write may be retried after an attempt with an unknown outcome. This is safe
+            if the shard recognises the write, or if applying it twice does no harm.
+        no_quorum_patience_ms: The timeout for NO_QUORUM. It is longer than an election, after which the
+            majority is really lost.
+        disk_full_patience_ms: The timeout for DISK_FULL, which gives a leader with a full disk time to
+            transfer its leadership.
+        lagging_patience_ms: The timeout for replicas that are behind.
+        election_patience_ms: The timeout for nodes that know no leader.
+        silence_patience_ms: The timeout for nodes that do not answer, counted from the first such failure in
+            a row. The call then fails with NO_QUORUM.
+        pause_ms_max: The longest pause between two attempts, unless a node asks for more.
+        always_pauses: Whether every retry starts with a pause. Callers need this if they have no deadline
+            that would end a busy loop.
+        busy_spread: The share by which a pause may exceed the time that BUSY names. Use 0 if the node gives
+            each caller its own time.
     """
 
     waits_out_busy: bool = True
@@ -67,43 +71,48 @@ class Policy:
 
 
 MIRROR = "mirror"
-"""The field of a LAGGING that no other replica would cure: the cluster is behind another one."""
+"""The `field` of a LAGGING error when the whole mirror is behind, so no other replica can help."""
 UNSTORED: Final = "cached"
-"""The `field` of a refusal for `is_unstored`."""
+"""The `field` of the BUSY error that `is_unstored` recognises."""
 EARLY: Final = "feature_level"
 """The `field` of a BUSY for a write that needs a higher feature level than its shard has."""
 NOT_YET: Final = "not yet: "
-"""Begins the reason for a change that its consumer only puts off. A caller keeps waiting for it."""
+"""The prefix of the reason for a change that its consumer has only postponed.
+
+A caller keeps waiting for such a change.
+"""
 
 DEFAULT: Final = Policy()
 PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)
-"""For work that outlasts an outage, such as a watch."""
+"""The policy for work that outlasts an outage, such as a watch."""
 DEVICE: Final = replace(PERSISTENT, pause_ms_max=5000.0, busy_spread=0.0)
-"""For a device that keeps in touch. It pauses longer, because a whole fleet fails together."""
+"""The policy for a device that stays in sync. It pauses longer, as a whole fleet fails together."""
 
 
 class FailedAttempt(NamedTuple):
-    """The facts about a failed attempt.
+    """What is known about a failed attempt.
 
     Attributes:
-        reason: as the node reported it. STOPPED also means that the connection broke.
-        outcome: of this attempt.
-        retry_after_ms: BUSY: how long the node asks to wait; 0: it names no time.
-        has_hint: NOT_LEADER: it named another node that can be asked. WRONG_SHARD: a later group is known
-            now.
-        is_write: whether the operation can have an effect.
-        has_untried: at least one replica has not been asked yet.
-        redirects: hints followed in a row, including this one.
-        is_new_group: the group was discovered a moment ago. Some replicas may not be ready, and not all may
-            know the leader.
-        is_changing: BUSY because the shard is about to merge or to raise its feature level, not for load.
-        is_of_limit: BUSY by a limit of the namespace. The node paces such retries, so they cost no budget.
-        node_is_behind: CROSS_SHARD or WRONG_SHARD from a node that knows only an earlier group than the
-            client.
-        in_first_round: at least one replica has never been asked during this call.
-        lacks_replica: a node has forwarded it, because no replica has a stream. They may be restarting.
-        silent_ms: STOPPED or DEADLINE: the time since the first of these failures in a row.
-        stalled_ms: the part of the call's time that does not count against any patience.
+        reason: The reason that the node reported. STOPPED can also mean that the connection broke.
+        outcome: The outcome of this attempt.
+        retry_after_ms: For BUSY, how long the node asks to wait, or 0 if it names no time.
+        has_hint: For NOT_LEADER, whether the node named another node worth trying. For WRONG_SHARD, whether a
+            later group is now known.
+        is_write: Whether the operation can have an effect.
+        has_untried: Whether at least one replica has not been tried yet.
+        redirects: The number of hints followed in a row, including this one.
+        is_new_group: Whether the group was discovered a moment ago. Some replicas may then not be ready, or
+            not know the leader.
+        is_changing: Whether a BUSY is due to an upcoming merge or feature level change, rather than to load.
+        is_of_limit: Whether a BUSY is due to a limit of the namespace. The node paces such retries, so they
+            cost no budget.
+        node_is_behind: Whether a CROSS_SHARD or WRONG_SHARD came from a node that knows only an earlier group
+            than the client does.
+        in_first_round: Whether at least one replica has never been tried during this call.
+        lacks_replica: Whether the call was forwarded because no replica has a stream. The replicas may be
+            restarting.
+        silent_ms: For STOPPED or DEADLINE, the time since the first such failure in a row.
+        stalled_ms: The part of the call's time that does not count against the policy's timeouts.
     """
 
     reason: Reason
@@ -125,28 +134,28 @@ class FailedAttempt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RetrySameNode:
-    """Try the same node again."""
+    """The decision to try the same node again."""
 
     after_ms: float
 
 
 @dataclass(frozen=True, slots=True)
 class RetryOtherNode:
-    """Try another node, or the one named by a hint."""
+    """The decision to try another node, or the one named by a hint."""
 
     after_ms: float
 
 
 @dataclass(frozen=True, slots=True)
 class RetryWithNewMap:
-    """Fetch the shard map, then try again."""
+    """The decision to fetch the shard map and then try again."""
 
     after_ms: float
 
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """Report the failure to the caller."""
+    """The decision to report the failure to the caller."""
 
 
 Decision = RetrySameNode | RetryOtherNode | RetryWithNewMap | GiveUp
@@ -173,7 +182,7 @@ _FINAL = frozenset(
 )
 
 SILENCE = frozenset({Reason.STOPPED, Reason.DEADLINE})
-# How much a failure that may pass tells the caller: the cause, a symptom, or only that no answer came.
+# How much a transient failure tells the caller: the cause, a symptom, or only that no answer came.
 _CAUSE, _SYMPTOM, _NO_ANSWER = 3, 2, 1
 _TELLS = {
     Reason.NO_QUORUM: _CAUSE,
@@ -189,15 +198,15 @@ _TELLS = {
 
 
 def may_pass(reason: Reason) -> bool:
-    """Whether this is about the state of the cluster, so that the same call may succeed later."""
+    """Returns whether the failure is transient, so that the same call may succeed later."""
     return reason in _TELLS
 
 
 def more_telling(earlier: HoldfastError | None, later: HoldfastError) -> HoldfastError:
-    """Which of two failures of a call to report. Of two equals it is the later one.
+    """Returns the more informative of a call's two failures, or the later one if they are equal.
 
-    An answer to the operation beats all, unless the call was tried again after it. A failure that leaves a
-    write in doubt tells as much as NOT_LEADER, which could not explain the unknown outcome.
+    A definite answer to the operation always wins, unless the call was retried after it. A failure that
+    leaves a write in doubt ranks as high as NOT_LEADER, which could not explain the unknown outcome.
     """
     if earlier is None or not may_pass(later.reason) or not may_pass(earlier.reason):
         return later
@@ -209,7 +218,7 @@ def _tells(failure: HoldfastError) -> int:
 
 
 def is_final(reason: Reason) -> bool:
-    """Whether this is the cluster's answer to the operation, so that another attempt would get the same."""
+    """Returns whether this is the cluster's definite answer, which another attempt would get too."""
     return reason in _FINAL
 
 
@@ -228,7 +237,7 @@ class RetryBudget:
         self._left = min(self._capacity, self._left + operations * self._per_success)
 
     def spend(self) -> bool:
-        """Takes the budget of one retry. False: there is none left."""
+        """Spends the budget for one retry. Returns False if there is none left."""
         if self._left < 1:
             return False
         self._left -= 1
@@ -239,8 +248,9 @@ class RetryBudget:
 
 
 def backoff_ms(attempt: int, jitter: float, pause_ms_max: float = BACKOFF_MS_MAX) -> float:
-    """The pause after an attempt (1, 2, ...). It doubles each time; jitter in [0, 1) varies its upper
-    half.
+    """Returns the pause after an attempt, counting attempts from 1.
+
+    The pause doubles each time, and `jitter` in [0, 1) varies its upper half.
     """
     full = min(pause_ms_max, BACKOFF_MS_MIN * 2.0 ** min(attempt - 1, 10))
     return full * (0.5 + 0.5 * jitter)
@@ -259,13 +269,13 @@ def decide(
     """Decides what follows a failed attempt.
 
     Args:
-        failure: what is known about it.
-        attempt: the number of failed attempts, including this one.
-        elapsed_ms: time since the operation was submitted.
-        remaining_ms: time until its deadline. A retry that would start later is not made.
-        jitter: a random number in [0, 1).
-        budget: pays for retries that repeat the same load. None: they are free.
-        policy: the caller's.
+        failure: What is known about the attempt.
+        attempt: The number of failed attempts, including this one.
+        elapsed_ms: The time since the operation was submitted.
+        remaining_ms: The time until the deadline. No retry starts after it.
+        jitter: A random number in [0, 1).
+        budget: Pays for retries that repeat the same load. If it is None, they are free.
+        policy: The caller's retry settings.
     """
     if _is_unknown_write(failure) and not policy.repeats_unknown:
         return GiveUp()
@@ -338,14 +348,14 @@ def _is_unknown_write(failure: FailedAttempt) -> bool:
 
 
 class Attempts:
-    """The failed attempts of one call. Times are seconds on any one clock.
+    """The failed attempts of one call. Times are in seconds, on any one clock.
 
     Attributes:
-        began: when the first one was made.
-        count: how many have failed.
-        silences: how many of them were sent to a node that was then given up for its silence.
-        in_doubt: one of them may have taken effect.
-        last: the failure of the last one.
+        began: When the first attempt was made.
+        count: The number of failed attempts.
+        silences: How many attempts went to a node whose connection was then abandoned for its silence.
+        in_doubt: Whether any attempt may have taken effect.
+        last: The failure of the last attempt.
     """
 
     def __init__(
@@ -370,7 +380,8 @@ class Attempts:
     def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
         """Records a failed attempt and decides what follows.
 
-        facts: the fields of `FailedAttempt` that only the caller knows, such as has_hint and has_untried.
+        `facts` holds the fields of `FailedAttempt` that only the caller knows, such as `has_hint` and
+        `has_untried`.
         """
         before = self._telling
         self.note(failure)
@@ -409,9 +420,9 @@ class Attempts:
         )
 
     def _stall_before(self, failure: HoldfastError, now: float) -> float:
-        """Returns the ms before the call's first NO_QUORUM or DISK_FULL.
+        """Returns the milliseconds that passed before the call's first NO_QUORUM or DISK_FULL.
 
-        Nodes that wake from a stall need an election first, so the patience must start only then.
+        Nodes that wake from a stall need an election first, so the timeout must start only then.
         """
         waits_out_silence = self._policy.silence_patience_ms == math.inf
         if failure.reason not in (Reason.NO_QUORUM, Reason.DISK_FULL) or not waits_out_silence:
@@ -427,12 +438,12 @@ class Attempts:
         self._telling = more_telling(self._telling, failure)
 
     def error(self) -> HoldfastError:
-        """The most telling failure, with an outcome that covers all attempts."""
+        """Returns the most informative failure, with an outcome that covers all attempts."""
         last = self.last
         assert last is not None, "an attempt has failed"
         found = more_telling(self._telling, last)
         if found.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
-            return last  # PREVIOUS_NOT_KEPT: it took effect. Or the one attempt that may have.
+            return last  # The last attempt took effect (PREVIOUS_NOT_KEPT), or is the only one that may have.
         if found.reason is not last.reason:
             found = copy.copy(found)  # several calls may have failed with the same object
             found.message += f" (last attempt: {last})"
@@ -443,30 +454,31 @@ class Attempts:
 
 
 def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:
-    """The failure of an attempt whose connection broke. Its outcome is unknown only for a write that was
-    sent.
+    """Returns the error for an attempt whose connection broke.
+
+    The outcome is unknown only for a write that was sent.
     """
     outcome = Outcome.UNKNOWN if sent and is_write else Outcome.REFUSED
     return error(Reason.STOPPED, f"connection lost: {why}", outcome=outcome)
 
 
 def is_of_limit(failure: HoldfastError) -> bool:
-    """Whether the namespace is at its limit of operations, bytes a second or watches."""
+    """Returns whether the namespace has hit its limit on operations, bytes per second or watches."""
     return failure.field in ("limits.operations_per_s", "limits.bytes_per_s", "limits.watches")
 
 
 def is_unstored(failure: HoldfastError) -> bool:
-    """Whether a `cached` write was refused because a change of its key is not in the database yet."""
+    """Returns whether a `cached` write was refused because its key has a change not yet in the database."""
     return failure.field == UNSTORED and failure.reason is Reason.BUSY
 
 
 def may_be_behind_token(failure: HoldfastError) -> bool:
-    """Whether a SESSION read may have been refused for an index or a group that its token names."""
+    """Returns whether a SESSION read may have been refused because of an index or group in its token."""
     return failure.reason in (Reason.LAGGING, Reason.WRONG_SHARD)
 
 
 def has_wrong_time(failure: HoldfastError) -> bool:
-    """Whether a write was refused for its not_after: it has passed, or is too far ahead."""
+    """Returns whether a write was refused because its not_after has passed or is too far ahead."""
     return failure.reason is Reason.TOO_LATE or (
         failure.reason is Reason.INVALID and failure.field == "not_after_ms"
     )

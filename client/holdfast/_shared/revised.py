@@ -1,4 +1,4 @@
-"""What a shard stores for CompareAndSet.ends_with_revision."""
+"""Computes the value that a shard stores for CompareAndSet.ends_with_revision."""
 
 from __future__ import annotations
 

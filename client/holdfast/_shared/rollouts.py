@@ -1,4 +1,4 @@
-"""The words that nodes, workers and clients share about rollouts. See docs/design/rollouts.md."""
+"""The rollout states and verdicts that nodes, workers and clients share. See docs/design/rollouts.md."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ KIND: Final = "rollout"
 ENDS: Final = frozenset(("done", "aborted", "undone"))
 """The states in which a rollout needs no worker."""
 DELETED: Final = "deleted"
-"""Counts the devices that were given the change, and whose documents no longer know of it."""
+"""The name of the count of devices that got the change, but whose documents no longer record it."""
 BATCH_MAX: Final = 250
-"""The devices of a step. Their names are in the job's state."""
+"""The most devices in one step. Their names are kept in the job's state."""
 RANK_MAX: Final = 0xFFFF
-"""Of a device whose answer would prove something. See `rank_max` in rollouts.proto."""
+"""The highest rank of a device whose answer would prove something. See `rank_max` in rollouts.proto."""
 
 
 class Goal(StrEnum):
@@ -34,7 +34,10 @@ class Action(StrEnum):
 
 
 class Outcome(StrEnum):
-    """Where a device stands, as nodes tell workers. rollouts.proto explains each. People see its verdict."""
+    """A device's state in a rollout, as nodes report it to workers.
+
+    rollouts.proto explains each value. Users see the verdict that is derived from it.
+    """
 
     WAITING = "waiting"
     PENDING = "pending"
@@ -52,20 +55,26 @@ class Outcome(StrEnum):
 
 GOOD, BAD, UNKNOWN = "good", "bad", "unknown"
 VERDICTS: Final = (GOOD, BAD, UNKNOWN, Outcome.WAITING.value, Outcome.OVERRIDDEN.value)
-"""The last two are for devices that are not judged."""
+"""All verdicts that users see. The last two are for devices that are not judged."""
 _ALWAYS: Final[dict[str, str]] = {"waiting": "waiting", "overridden": "overridden", "refused": BAD}
 _OF_CHANGE: Final = _ALWAYS | {"succeeded": GOOD, "unchanged": GOOD, "failed": BAD, "undone": "waiting"}
 _OF_UNDO: Final = _ALWAYS | {"undone": GOOD}
 
 
 def verdict_of(outcome: str, state: str, *, is_bad: bool = False) -> str:
-    """state: of the rollout. is_bad: of a device that is KEPT."""
+    """Returns the verdict for a device's outcome, given the rollout's `state`.
+
+    `is_bad` says whether a device with the outcome KEPT is bad.
+    """
     known = _OF_UNDO if state in ("undoing", "undone") else _OF_CHANGE
     return BAD if is_bad else known.get(outcome, UNKNOWN)
 
 
 def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dict[str, int]:
-    """As Rollout.verdicts. kept_bad: as in RolloutsSurveyResponse."""
+    """Converts counts by outcome to the counts by verdict of Rollout.verdicts.
+
+    `kept_bad` is the field of that name in RolloutsSurveyResponse.
+    """
     found, kept_bad = dict.fromkeys(VERDICTS, 0), min(kept_bad, counts.get(Outcome.KEPT, 0))
     for outcome, count in counts.items():
         found[verdict_of(outcome, state)] += count
@@ -73,9 +82,9 @@ def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dic
 
 
 def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused: bool) -> str:
-    """As Rollout.state. The arguments are those of its job."""
+    """Derives Rollout.state from the goal, saved state and generation of the rollout's job."""
     ended = saved.get("ended", "")
-    if goal == Goal.UNDO:  # which can be repeated
+    if goal == Goal.UNDO:  # an undo can be repeated
         return "undone" if ended == "undone" and saved.get("generation") == generation else "undoing"
     if goal == Goal.ABORT or saved.get("reason"):
         return "aborted" if ended == "aborted" else "aborting"

@@ -9,26 +9,33 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 AS_BASE64: Final = b"\r\t\r"
-"""Before bytes, in either alphabet of base64."""
+"""The mark before a string that holds bytes, in either base64 alphabet."""
 AS_TEXT: Final = b"\r \r"
-"""Before a field: bytes that are this text in UTF-8. Before a whole value: this text, without quotes."""
+"""The mark for plain text.
+
+Before a field, it means bytes that are this text in UTF-8. Before a whole value, it means this text without
+its quotes.
+"""
 AS_TIME: Final = b"\t "
-"""After a datetime."""
+"""The mark after a datetime."""
 UNLOADED: Final = b"\r\t\t\rnull"
-"""A field that may be None only because a loader left it out. It counts as missing."""
+"""A marked null, for a field that may be None only because a loader left it out.
+
+The field counts as missing.
+"""
 FieldPath = tuple[str, ...]
 DEFAULT: Final = UNLOADED.removesuffix(b"null")
-"""Before a field that may have its value only because a loader left it out."""
+"""The mark before a field that may have its value only because a loader left it out."""
 _ZONE: Final = re.compile(rb"\r\n\t\r\t((?:[ \t]{8})*)\r\n")
 
 
 def joined_key(parts: list[bytes]) -> bytes:
-    """The key for several columns."""
+    """Joins the values of several key columns into one key, escaping the separator."""
     return b"/".join(part.replace(b"%", b"%25").replace(b"/", b"%2F") for part in parts)
 
 
 def defaults_in(data: bytes) -> list[FieldPath]:
-    """The fields that have the mark DEFAULT. Raises ValueError."""
+    """Returns the paths of the fields that have the mark `DEFAULT`. Raises ValueError for bad JSON."""
     return list(_flagged(json.loads(data.replace(b'":' + DEFAULT, rb'\u0000":')))) if DEFAULT in data else []
 
 
@@ -43,13 +50,16 @@ def _flagged(value: Any, path: FieldPath = ()) -> Iterator[FieldPath]:
 
 
 def with_zone(data: bytes, zone: str) -> bytes:
-    """Adds the zone in which Django keeps times in SQLite, bit by bit. Empty: none, or several."""
+    """Appends the time zone in which Django keeps times in SQLite, encoded as white space.
+
+    `zone` is empty if there is no such zone, or more than one.
+    """
     bits = "".join(f"{byte:08b}" for byte in zone.encode())
     return b"%b\r\n\t\r\t%b\r\n" % (data, bits.replace("0", " ").replace("1", "\t").encode())
 
 
 def split_zone(value: bytes) -> tuple[bytes, str | None]:
-    """The reverse of `with_zone`. None: the value has no such mark."""
+    """Splits a value into its data and the zone that `with_zone` added, or None if it has no zone."""
     if value.endswith(b"\r\n"):
         data = value[: value.rfind(b"\r\n", 0, -2)]
         if found := _ZONE.fullmatch(value, len(data)):

@@ -17,20 +17,20 @@ from collections.abc import Callable
 from functools import partial
 
 monotonic: Callable[[], float] = time.monotonic
-"""Seconds, for deadlines. On Linux and macOS it stops while the machine is suspended."""
+"""The clock for deadlines, in seconds. On Linux and macOS it stops while the machine is suspended."""
 
 elapsed: Callable[[], float]
 """Monotonic seconds that include the time in which the machine was suspended."""
 
 if hasattr(time, "clock_gettime"):
-    # The raw clock of macOS is mach_continuous_time. That of Linux stops.
+    # On macOS the raw clock is mach_continuous_time. On Linux the raw clock stops during a suspension.
     _NAMES = ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC")
     elapsed = partial(time.clock_gettime, next(getattr(time, name) for name in _NAMES if hasattr(time, name)))
 else:  # Windows: before Python 3.13, its `time.monotonic` moves in steps of 16 ms
     elapsed = time.perf_counter
 
 wall: Callable[[], float] = time.time
-"""Seconds since 1970. It may jump."""
+"""The wall clock, in seconds since 1970. It may jump."""
 
 process_cpu: Callable[[], float] = time.process_time
 """The CPU seconds that this process has used."""
@@ -39,25 +39,28 @@ thread_cpu: Callable[[], float] = time.thread_time
 """The CPU seconds that this thread has used."""
 
 random_bytes: Callable[[int], bytes] = os.urandom
-"""For identifiers that must be unique. Jitter and random choices come from the module `random`."""
+"""The source of bytes for unique identifiers. Jitter and random choices use the `random` module."""
 
 process_id: Callable[[], int] = os.getpid
-"""Nodes send it to each other, so its length changes how long a message takes."""
+"""The id of this process. Nodes send it to each other, so its length affects how long a message takes."""
 
 create_server: Callable[..., socket.socket] = socket.create_server
 """Makes a listening socket. All other network calls go through the event loop."""
 
 
 def wall_ms() -> int:
-    """`wall` in whole milliseconds."""
+    """Returns the wall clock in whole milliseconds."""
     return int(1000 * wall())
 
 
 def elapsed_ms() -> float:
-    """`elapsed` in milliseconds: for leases and caches, because the cluster continues during a suspension."""
+    """Returns `elapsed` in milliseconds.
+
+    Leases and caches use this clock, because the cluster keeps running while this machine is suspended.
+    """
     return 1000 * elapsed()
 
 
 def wall_ahead_ms() -> float:
-    """The wall clock minus `elapsed_ms`: the first estimate of a group's clock, until the group answers."""
+    """Returns the wall clock minus `elapsed_ms`, which estimates a group's clock until it answers."""
     return 1000 * wall() - elapsed_ms()

@@ -1,4 +1,4 @@
-"""Bytes, ranges, counts and times for people, as nodes and the command line both write them."""
+"""Formats bytes, ranges, counts and times for people, in both nodes and the command line."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BASE64: Final = "base64:"
 
 
 def text_of(data: bytes) -> str | None:
-    """The bytes as text. None: they are not UTF-8."""
+    """Decodes bytes as UTF-8, or returns None if they are not valid UTF-8."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -20,7 +20,7 @@ def text_of(data: bytes) -> str | None:
 
 
 def bytes_text(data: bytes) -> str:
-    """Bytes for a person, on one line. `parse_bytes` converts them back."""
+    """Formats bytes on one line, as text or else as base64. `parse_bytes` converts them back."""
     text = text_of(data)
     if text is None or not text.isprintable() or text.startswith(BASE64):
         return BASE64 + base64.b64encode(data).decode()
@@ -28,12 +28,15 @@ def bytes_text(data: bytes) -> str:
 
 
 def one_line(text: str) -> str:
-    """Stored text for a person, with escapes for all that could end the line or steer a terminal."""
+    """Escapes everything in stored text that could end the line or control a terminal."""
     return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
 
 
 def range_text(shard: Shard) -> str:
-    """The key range of a shard, such as `[a, b)` or `[b, +inf)`. In a hashed namespace: hashes, in hex."""
+    """Formats a shard's key range, such as `[a, b)` or `[b, +inf)`.
+
+    In a hashed namespace, the bounds are hashes in hex.
+    """
     start, end = shard.range
     kind = "keys" if shard.units is None else "hashes"
     if not start and not end:
@@ -44,17 +47,17 @@ def range_text(shard: Shard) -> str:
 
 
 def group_text(group: int, namespace: str) -> str:
-    """The name of a Raft group in an error. Only the placement group has no namespace."""
+    """Returns a Raft group's name for an error message. Only the placement group has no namespace."""
     return f"shard {group}" if namespace else "the placement group"
 
 
 def count_text(count: int, thing: str) -> str:
-    """1 key, 2 keys."""
+    """Formats a count with its noun, as in `1 key` or `2 keys`."""
     return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
 
 
 def age_text(seconds: float) -> str:
-    """A time span for a person, in one unit."""
+    """Formats a time span, rounded to a single unit."""
     for unit, length in (("d", 86_400), ("h", 3600), ("min", 60)):
         if seconds >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
@@ -62,12 +65,12 @@ def age_text(seconds: float) -> str:
 
 
 def seconds_text(seconds: float) -> str:
-    """A timeout in an error. It is rounded, because what is left of a deadline has arbitrary digits."""
+    """Formats a timeout for an error message, rounding away the arbitrary digits of a remaining time."""
     return f"{seconds:.0f} s" if seconds >= 100 else f"{round(max(seconds, 0), 3):.3g} s"
 
 
 def size_text(count: int) -> str:
-    """Bytes for a person."""
+    """Formats a number of bytes in a binary unit, such as `1.5 MiB`."""
     size = float(count)
     for unit in ("B", "KiB", "MiB", "GiB"):
         if size < 1024 or unit == "GiB":

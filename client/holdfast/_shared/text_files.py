@@ -1,10 +1,12 @@
-"""Reads text files as people save them: UTF-8 with or without a byte-order mark, UTF-16 and UTF-32 by their
-mark, and gzip of each.
+"""Reads text files in the encodings that people save them in.
+
+It accepts UTF-8 with or without a byte-order mark, UTF-16 and UTF-32 with one, and gzip of any of these.
+Everything else is refused with a TextFileError that names the line, the bytes and the likely cause.
 
 `read_text` reads a small file as a whole. `TextLines` yields the lines of a large file or of a pipe as they
-arrive. Everything else is refused with a TextFileError that names the line, the bytes and the likely cause.
+arrive.
 
-This module imports nothing of Holdfast: the command line and the node both use it.
+This module imports nothing from Holdfast, because both the command line and the node use it.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ _BLOCK_BYTES = 64 << 10
 # Text has hardly any of these. UTF-16 without a mark has one in each letter.
 _CONTROLS = bytes(range(9)) + bytes(range(14, 27))
 
-# The error handler `surrogateescape` turns a byte that is no text into one of these.
+# The error handler `surrogateescape` turns each undecodable byte into one of these.
 _ESCAPED_BYTES = re.compile("[\udc80-\udcff]+")
 _SURROGATES = re.compile("[\ud800-\udfff]+")
 
@@ -66,9 +68,10 @@ class TextFileError(ValueError):
 
 
 def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
-    r"""The text of a small file, without its byte-order mark and with \n as the end of every line.
+    r"""Reads a small text file, dropping its byte-order mark and normalizing line ends to \n.
 
-    Raises TextFileError if it is not text or has more than `bytes_max` bytes, and OSError.
+    Raises TextFileError if it is not text or has more than `bytes_max` bytes, and OSError if it cannot be
+    read.
     """
     if isinstance(file, Path):
         with file.open("rb") as opened:
@@ -88,7 +91,7 @@ def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
 
 
 def undecoded(line: str, encoding: str = "utf-8") -> str | None:
-    """The fault of text of `TextLines` that has bytes which are not text. None: nothing."""
+    """Describes the undecodable bytes in a line from `TextLines`, or returns None if there are none."""
     if line.isascii():
         return None
     found = _ESCAPED_BYTES.search(line)
@@ -126,13 +129,13 @@ class TextLines:
         characters_max: int = LINE_CHARACTERS_MAX,
         packing_max: int = _UNPACKED_PER_PACKED_MAX,
     ) -> None:
-        """Reads nothing yet.
+        """Wraps a file without reading from it yet.
 
         Args:
-            file: opened for reading bytes.
-            encoding: of a file without a byte-order mark. Default: UTF-8.
-            characters_max: in a line.
-            packing_max: to how many times its size a gzip file may unpack.
+            file: A file opened in binary mode.
+            encoding: The encoding to assume if there is no byte-order mark. Defaults to UTF-8.
+            characters_max: The maximum length of a line.
+            packing_max: The maximum compression ratio of a gzip file.
         """
         self._file = self._content = _Arriving(file)
         self._characters_max, self._packing_max = characters_max, packing_max
@@ -147,7 +150,7 @@ class TextLines:
 
     @property
     def bytes_read(self) -> int:
-        """The bytes read from the file: compressed ones, if it is compressed."""
+        """The number of bytes read from the file, before any decompression."""
         return self._file.bytes_read
 
     def __iter__(self) -> Iterator[str]:
@@ -157,10 +160,11 @@ class TextLines:
         return next(self._lines)
 
     def first_block(self, pause_s: float, enough: re.Pattern[str] | None = None) -> list[str]:
-        """The first lines, up to 64 KiB, but at least one. They are yielded again later.
+        """Returns the first lines, up to 64 KiB but at least one, without consuming them.
 
-        pause_s: if a pipe has sent a line and then nothing for this long, that is the first block.
-        enough: a long first line that begins like this is cut, instead of being read to its end.
+        Args:
+            pause_s: If a pipe has sent a line and then nothing for this long, the block ends there.
+            enough: If a long first line begins with this pattern, it is cut off rather than read to its end.
         """
         with self._explaining():
             self._open()
@@ -178,28 +182,31 @@ class TextLines:
         return found
 
     def first_bytes(self, pause_s: float) -> bytes:
-        """The unpacked beginning of the file, which need not be text. It is read again later."""
+        """Returns the first decompressed bytes, which need not be text, without consuming them."""
         with self._explaining():
             self._unpack()
             return self._content.head(_HEAD_BYTES, pause_s)
 
     @contextmanager
     def as_bytes(self) -> Iterator[BinaryIO]:
-        """The unpacked content, instead of its lines."""
+        """Provides the decompressed content as a binary stream instead of as lines."""
         with self._explaining():
             self._unpack()
             yield io.BufferedReader(self._content, _BLOCK_BYTES)
 
     def call_before_read(self, callback: Callable[[], None]) -> None:
-        """From now on call this before each read of the file, which may block until more arrives."""
+        """Registers a callback to run before each read of the file, which may block until more arrives."""
         self._file.before_read = callback
 
     def has_more(self, within_s: float) -> bool:
-        """Whether an unbuffered file can be read within this time. True if that cannot be known."""
+        """Returns whether an unbuffered file becomes readable in this time, or True if unknown."""
         return self._file.has_more(within_s)
 
     def read_in_pieces(self) -> None:
-        """From the start yield lines longer than 64 Ki characters in pieces, instead of refusing them."""
+        """Makes lines over 64 Ki characters arrive in chunks instead of being refused.
+
+        Call this before reading.
+        """
         self._in_pieces = True
 
     def _unpack(self) -> None:
@@ -255,7 +262,7 @@ def _has_line(data: bytes) -> bool:
 
 
 def _encoding_of(head: bytes, chosen: str) -> str:
-    """The encoding of a file that starts with these bytes. Raises TextFileError if it is not text."""
+    """Detects a file's encoding from its first bytes. Raises TextFileError if the file is not text."""
     if head.startswith((b"ustar\0", b"ustar  \0"), _TAR_MARK_AT):
         raise TextFileError("the file is a tar archive: unpack it first")
     head = head[:_HEAD_BYTES]
@@ -282,7 +289,7 @@ def _encoding_of(head: bytes, chosen: str) -> str:
 
 
 class _Arriving(io.RawIOBase):
-    """A file whose bytes are passed on as they arrive. The first ones can be looked at before."""
+    """A reader that passes on a file's bytes as they arrive, and allows peeking at the first ones."""
 
     def __init__(self, file: BinaryIO | io.RawIOBase) -> None:
         self._file = file
@@ -294,9 +301,10 @@ class _Arriving(io.RawIOBase):
         self.has_ended = False
 
     def head(self, size: int, pause_s: float | None = None) -> bytes:
-        """The first bytes, before anything is read: at least `size`, or the whole file if it is shorter.
+        """Peeks at the first bytes: at least `size`, or the whole file if it is shorter.
 
-        pause_s: also return if the first line is complete and no more arrives in this time.
+        Call this before reading. With `pause_s`, it also returns once the first line is complete and nothing
+        more arrives in that time.
         """
         while len(self._head) < size and not self.has_ended:
             if pause_s is not None and _has_line(self._head) and not self.has_more(pause_s):
@@ -305,7 +313,7 @@ class _Arriving(io.RawIOBase):
         return self._head
 
     def has_more(self, within_s: float) -> bool:
-        """Whether bytes or the end arrive within this time. True if that cannot be known."""
+        """Returns whether data or the end of the file arrives in this time, or True if unknown."""
         if isinstance(self._file, _Unpacked):
             return self._file.has_more(within_s)
         try:
@@ -333,7 +341,7 @@ class _Arriving(io.RawIOBase):
 
 
 class _Unpacked(io.RawIOBase):
-    """The content of a gzip file. It must not be a bomb: a small file that unpacks to endless repetition."""
+    """A reader that decompresses a gzip file, and refuses a decompression bomb."""
 
     def __init__(self, packed: _Arriving, packing_max: int) -> None:
         self._packed, self._packing_max = packed, packing_max

@@ -24,4 +24,7 @@ def varint(number: int) -> bytes:
 
 
 _upper_bytes = lru_cache(256)(varint)
-"""Large numbers are times and counters, whose upper bits change slowly."""
+"""A cached `varint` for the upper bits of large numbers.
+
+These are times and counters, whose upper bits change slowly.
+"""

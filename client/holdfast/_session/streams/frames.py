@@ -1,11 +1,13 @@
-"""Packs the calls of a frame into operations. Gets and plain puts for one shard become rows of columns.
+"""Packs the calls of a frame into operations.
+
+Gets and plain puts for the same shard are combined into a GetMany or PutMany, which stores them as columns.
 
 Invariants:
 
-- Writes to one shard stay in their order. A get of a key that the frame writes is sent alone, behind the
-  write, so that the other gets need not wait for it.
-- Columns are only a cheaper form. Each put gets its own result or error, in its place among the writes. A get
-  that they cannot answer is sent again alone.
+- Writes to one shard stay in order. A get of a key that the frame writes is sent on its own, after the write,
+  so that the other gets need not wait for it.
+- Columns are only a cheaper encoding. Each put gets its own result or error, in its place among the writes. A
+  get that a GetMany cannot answer is resent on its own.
 """
 
 from __future__ import annotations
@@ -19,9 +21,9 @@ from holdfast.errors import Reason
 from holdfast.types import PutResult, Reading, Served
 
 ROWS_MIN: Final = 4  # fewer are cheaper as operations of their own
-ROW_BYTES_MAX: Final = 4096  # of a value; the rows of a frame then fit into one operation
+ROW_BYTES_MAX: Final = 4096  # per value, so that the puts of a frame fit into one operation
 
-# These refusals of a GetMany may concern only some of the rows.
+# These refusals of a GetMany may concern only some of its keys.
 _OF_SOME_ROWS: Final = frozenset({Reason.CROSS_SHARD, Reason.PERMISSION_DENIED, Reason.INVALID})
 _GET: Final = wire.TAG_GET[0]
 _new: Final = tuple.__new__  # a third of the cost of a named tuple's constructor
@@ -37,7 +39,7 @@ class Rows:
         self.frame = frame
 
     def errors(self, result: Any) -> Iterable[Any]:
-        """Of the calls that `settle` leaves. Those without one are sent again alone."""
+        """Returns the errors of the calls that `settle` left. Calls without one are resent individually."""
         if not result.HasField("error"):
             return cast("Iterable[Any]", result.many.errors)
         return (
@@ -71,14 +73,18 @@ class Rows:
 
 
 def calls_in(sent: Iterable[Call | HedgedRead | Rows]) -> list[Call | HedgedRead]:
-    """The calls of these operations."""
+    """Returns the individual calls in these operations."""
     return [call for each in sent for call in (each.calls if isinstance(each, Rows) else (each,))]
 
 
 def take_row(
     outstanding: dict[int, Call | HedgedRead | Rows], sequence: int
 ) -> Call | HedgedRead | Rows | None:
-    """Removes a row that is answered alone. The node then answers each row of its PutMany so."""
+    """Removes and returns a put of a PutMany that the node has answered individually.
+
+    The node then answers every put of that PutMany individually, so the others get their own entries in
+    `outstanding`.
+    """
     for whole, rows in outstanding.items():
         if isinstance(rows, Rows) and any(call.sequence == sequence for call in rows.calls):
             del outstanding[whole]
@@ -89,9 +95,9 @@ def take_row(
 
 
 def grouped(calls: Sequence[Call]) -> list[list[Call]]:
-    """Divides calls into those that may share an operation, in the order in which to send them."""
+    """Groups the calls that may share an operation, and returns the groups in sending order."""
     ordered: list[list[Call]] = []
-    puts: dict[int, list[Call]] = {}  # by group; those that can still take rows
+    puts: dict[int, list[Call]] = {}  # the batches that can still grow, by group
     gets: dict[tuple[int, wire.Kind], list[Call]] = {}
     written: set[bytes] = set()
     for call in calls:
@@ -117,7 +123,7 @@ def grouped(calls: Sequence[Call]) -> list[list[Call]]:
 
 
 def columns(sequence: int, calls: Sequence[Call]) -> bytes:
-    """The operation with these rows."""
+    """Encodes the calls as one GetMany or PutMany operation."""
     keys = [call.key for call in calls]
     if calls[0].level:
         kind = wire.get_many(keys, wire.encoded(calls[0].kind))

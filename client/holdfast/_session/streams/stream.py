@@ -31,8 +31,8 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
 
-# For one shard. Smaller frames keep client, leader and followers busy at the same time: with one frame for
-# 256 callers, each side would wait for the others in turn.
+# This limit is per shard. Smaller frames keep client, leader and followers busy at the same time: with one
+# frame for 256 callers, each side would wait for the others in turn.
 FRAME_OPERATIONS_MAX: Final = 128
 WIDE_FRAME_OPERATIONS_MAX: Final = 512  # for all shards together; a node accepts 4096
 SMALL_FRAMES_IN_FLIGHT: Final = 3
@@ -47,63 +47,69 @@ WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the
 FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
 CONNECTING_BACKLOG_S: Final = 1.0  # the same without a connection
-AWAITED_S: Final = 0.2  # calls that could be forwarded wait so long for the first stream to their node
+AWAITED_S: Final = 0.2  # how long calls that could be forwarded wait for their node's first stream
 _GROUP: Final = attrgetter("group")
 
 
 class StreamListener(Protocol):
-    """Receives the events of a stream: the session. All methods run on the event loop and do not block."""
+    """Receives the events of a stream.
+
+    The session implements it. All methods run on the event loop and must not block.
+    """
 
     def on_welcome(self, stream: NodeStream, welcome: Any) -> None:
-        """The node has sent its first message. An exception rejects the node."""
+        """Handles the node's first message. Raising an exception rejects the node."""
 
     def on_stored(self, stored: Any) -> None:
-        """The node has announced which prefixes consumers store now."""
+        """Handles the node's announcement of the prefixes that consumers now store."""
 
     def on_throttled(self, pause_ms: float) -> None:
-        """A rate limit holds up calls at the node, after they have paused for this long."""
+        """Records that a rate limit is delaying calls at the node, after a pause of `pause_ms`."""
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:
-        """The node has sent answers of one group, with the token, the group's time and its leader."""
+        """Handles the token, time and leader that come with the answers of one group."""
 
     def on_failure(self, call: Call | HedgedRead, stream: NodeStream, failure: HoldfastError) -> None:
-        """The node has answered an operation with an error."""
+        """Handles an operation that the node answered with an error."""
 
     def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
-        """The node has answered columns. The calls that are left had no effect, and must be sent alone."""
+        """Handles a GetMany or PutMany result.
+
+        The calls in `left` had no effect, and must be resent individually.
+        """
 
     def next_sequence(self) -> int:
-        """A sequence for columns."""
+        """Allocates a sequence number for a GetMany or PutMany."""
 
     def on_response_end(self) -> None:
-        """All answers of a message have been handled."""
+        """Runs after all answers in a message have been handled."""
 
     def on_unresponsive(self, stream: NodeStream, reads: list[Call]) -> list[Call]:
-        """The node owes answers and sends none. Returns the reads that are now sent to other nodes too."""
+        """Handles a node that has stopped answering. Returns the reads now sent to other nodes too."""
 
     def on_responsive(self, stream: NodeStream) -> None:
-        """An unresponsive node sends answers again."""
+        """Records that an unresponsive node is answering again."""
 
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """The node has not sent its welcome for a while. These calls are not sent to it."""
+        """Takes back the unsent calls of a stream whose welcome is overdue."""
 
     def stop_awaiting(self, stream: NodeStream) -> None:
-        """The stream has not become ready in AWAITED_S."""
+        """Stops waiting for a stream that has not become ready within `AWAITED_S`."""
 
     def on_linearizable(self, answers: Any, frame: Frame) -> None:
-        """A linearizable read of this frame has succeeded."""
+        """Records that a linearizable read in this frame has succeeded."""
 
     def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """The node is shutting down. Nothing more may be sent to it, but answers still arrive."""
+        """Handles a node that is shutting down. It accepts no more frames, but answers still arrive."""
 
     def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
-        """The stream has ended."""
+        """Takes back the remaining calls of a stream that has ended."""
 
     def frame_header(self, session_reads: Sequence[Call]) -> tuple[bytes, int]:
-        """The token for these reads, and answered_below, for the next frame."""
+        """Returns the token that these reads need, and `answered_below`, for the next frame."""
 
     def count_claims(self) -> int:
-        """See `Claims.count`."""
+        """Returns the session's current `Claims.count`."""
 
 
 class NodeStream(Link):
@@ -128,7 +134,7 @@ class NodeStream(Link):
         self.is_awaited = True  # it may be ready in a moment, so calls do not go around it yet
         self.is_foreign = False  # it leads to another cluster than its session's
         self.traced: dict[Call, bytes] = {}  # see `Tracer.calls`
-        # By namespace, and whether they are forwarded: the calls of a frame are alike in both.
+        # The key is (namespace, is_forwarded), because all calls in a frame must agree on both.
         self._queues: dict[tuple[str, bool], list[Call]] = {}
         self._latest, self._latest_namespace = Frame(0, 0.0), ""
         self._is_hurried = False  # a queued call has little time left
@@ -167,7 +173,7 @@ class NodeStream(Link):
                 self._wake_up()
 
     def _queue_delay(self, queue: list[Call], now: float) -> float:
-        """How long the node has delayed the queue. Time in which this process did not run does not count."""
+        """Returns how long the node has delayed the queue, excluding time when this process did not run."""
         awake_since = self.liveness.awake_since(now)
         return now - max(queue[0].queued_at, awake_since) if queue else 0.0
 
@@ -180,12 +186,15 @@ class NodeStream(Link):
         call.set_exception(busy)
 
     def _has_frame(self) -> bool:
-        """A full frame is sent while the window has room.
+        """Returns whether a frame should be sent now.
 
-        A smaller one is sent if no frame is in flight, or if only a few are and the last one was sent a
-        moment ago. So a program whose answers arrive one by one still sends frames of several operations, and
-        a slow answer delays the others only briefly. A frame costs the nodes a log entry or a read round for
-        each of its shards. So the more shards are working on the last frame, the more the next one collects.
+        A full frame is sent whenever the window allows it. A smaller frame is sent if none is in flight, or
+        if only a few are and a short pause has passed since the last one. A program whose answers arrive one
+        by one therefore still sends several operations per frame, and a slow answer delays the others only
+        briefly.
+
+        A frame costs the nodes a log entry or a read round for each of its shards, so the more shards are
+        working on the last frame, the more operations the next one collects.
         """
         if not self._queues:
             return False
@@ -267,7 +276,7 @@ class NodeStream(Link):
         return parts
 
     def _traces(self, calls: list[Call], frame: Frame) -> bytes:
-        """Rows stay rows: their traces name their columns."""
+        """Encodes the frame's trace contexts. A packed call uses the sequence of its GetMany or PutMany."""
         if not self.takes_traces or self.traced.keys().isdisjoint(calls):
             return b""
         found = {
@@ -341,7 +350,7 @@ class NodeStream(Link):
         self._listener.on_response_end()
 
     def _settle(self, answers: Any) -> None:
-        """Ends or retries the calls with these results, which are of one frame and group."""
+        """Completes or retries the calls that these results answer. They share one frame and group."""
         served, pop, frame = self._listener.on_answers(self, answers), self.outstanding.pop, None
         has_succeeded = False
         for result in answers.results:
@@ -407,7 +416,7 @@ class NodeStream(Link):
 
 
 def _room(queue: list[Call]) -> int:
-    """The position in the queue at which the next frame must end."""
+    """Returns the position in the queue at which the next frame must end."""
     if len(queue) > FRAME_OPERATIONS_MAX:
         head = queue[: FRAME_OPERATIONS_MAX + 1]
         if len(set(map(_GROUP, head))) == 1 and not any(map(Call.done, head)):  # cheaper than the loop

@@ -38,7 +38,7 @@ FIRST_CONNECT_SLACK: Final = 3.0
 CONNECT_ROUND_TRIPS: Final = 4  # TCP, TLS and HTTP/2
 PROXY_WELCOME_S: Final = 1.0  # see `welcome_s`
 PROBE_S: Final = 3.0  # between the pings of `probing`
-REBALANCE_S: Final = 2.0  # the least age of a stream that is replaced in the hope of another node
+REBALANCE_S: Final = 2.0  # the minimum age of a stream before it is replaced to reach another node
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
@@ -53,7 +53,10 @@ class StreamPool:
         self.by_node: dict[int, NodeStream] = {}
         self.endpoints: Sequence[str] = ()
         self.loss_listeners: dict[Callable[[], object], int] = {}
-        """Each is called when its node stops answering. Watches have their own stream to the node."""
+        """Maps callbacks to nodes. Each callback runs when its node stops answering.
+
+        Watches need this because they have their own stream to the node.
+        """
         self._router = router
         self._channels = channels
         self._spawn = spawn
@@ -68,7 +71,7 @@ class StreamPool:
         self._changed = asyncio.Event()  # for `reach`
 
     def open(self, address: str, node: int = 0) -> NodeStream:
-        """The stream to an address; connects if there is none. node: the node that is expected there."""
+        """Returns the stream to an address, connecting if necessary. `node` is the node expected there."""
         stream = self.by_address.get(address)
         if stream is None:
             stream = self._make(address)
@@ -94,11 +97,11 @@ class StreamPool:
         await stream.run()
 
     def stream_to(self, node: int, address: str) -> NodeStream:
-        """The stream to a node; connects to `address` if there is none."""
+        """Returns the stream to a node, connecting to `address` if there is none."""
         return self.by_node.get(node) or self.open(address, node)
 
     def connect_s(self) -> float:
-        """How long a new connection takes, by the distance to the nodes that are ready."""
+        """Estimates how long a new connection takes, from the round-trip times of the ready streams."""
         return CONNECT_ROUND_TRIPS * max((each.liveness.round_trip_s for each in self.ready()), default=0.0)
 
     def welcome_s(self, address: str) -> float:
@@ -116,13 +119,13 @@ class StreamPool:
         self._missed_welcomes[address] += 1
 
     def dial(self, node: int, address: str) -> NodeStream | None:
-        """As `stream_to`, for a caller that can do without it. None: the node has failed a moment ago."""
+        """Returns a stream like `stream_to`, or None rather than reconnect to a node that just failed."""
         if node not in self.by_node and self._router.is_suspect(node, self._loop.time()):
             return None
         return self.stream_to(node, address)
 
     def is_within_reach(self, node: int) -> bool:
-        """Whether the node has a stream, or may have one in a moment."""
+        """Returns whether the node has a ready stream, or may have one in a moment."""
         stream = self.by_node.get(node)
         if stream is None:
             return not self._router.failures_in_a_row(node)
@@ -139,12 +142,12 @@ class StreamPool:
         return stream
 
     def stop_awaiting(self, stream: NodeStream) -> None:
-        """Nothing waits for the stream any more, if another one is ready."""
+        """Lets callers stop waiting for the stream if another stream is ready."""
         stream.is_awaited = False
         self._changed.set()
 
     def take_backlogs(self) -> list[Call]:
-        """Removes the calls that wait for any stream. They are ordered by sequence."""
+        """Removes the calls that are waiting for any stream, and returns them in sequence order."""
         waiting: list[Call] = []
         for stream in self.by_address.values():
             waiting += stream.backlog
@@ -155,7 +158,8 @@ class StreamPool:
     def probing(self, address: str) -> Iterator[None]:
         """Pings the node during the block. If it stops answering, all gRPC calls to it are cancelled.
 
-        For calls that are quiet for long: gRPC's own keepalives take over a minute to notice a frozen node.
+        Use this for calls that stay quiet for a long time, because gRPC's own keepalives take over a minute
+        to notice a frozen node.
         """
         self._probed[address] += 1
         self._probe_timer = self._probe_timer or self._loop.call_later(PROBE_S, self._probe)
@@ -170,13 +174,16 @@ class StreamPool:
             self.open(address).probe()
 
     def connect(self, nodes: dict[int, str]) -> None:
-        """Connects to those of these nodes (id and address) that have no stream."""
+        """Connects to each of the given nodes that has no stream. `nodes` maps ids to addresses."""
         for node, address in nodes.items():
             if node not in self.by_node:
                 self.open(address, node)
 
     def follow_moves(self) -> list[Call]:
-        """Stops waiting for addresses that nodes have left, which may be silent. Returns their calls."""
+        """Dials the new address of each node that moved while connecting, and returns its waiting calls.
+
+        The old address is not worth waiting for, because it may stay silent.
+        """
         unsent: list[Call] = []
         waiting = {node: stream for node, stream in self.by_node.items() if not stream.was_welcomed}
         addresses = self._router.nodes() if waiting else {}
@@ -189,7 +196,7 @@ class StreamPool:
         return unsent
 
     def ready(self) -> list[NodeStream]:
-        """The streams whose node has sent its welcome."""
+        """Returns the streams whose node has sent its welcome."""
         return [stream for stream in self.by_address.values() if stream.ready]
 
     def add_ready(self, stream: NodeStream) -> None:
@@ -206,7 +213,7 @@ class StreamPool:
         self._changed.set()
 
     def remove(self, stream: NodeStream) -> bool:
-        """Removes a stream that takes no more calls. True: it was the one its node was reached by."""
+        """Removes a stream that accepts no more calls. Returns whether it was its node's active stream."""
         if self.by_address.get(stream.address) is stream:
             del self.by_address[stream.address]
         self._changed.set()
@@ -224,9 +231,9 @@ class StreamPool:
         return was_used
 
     def rebalance(self, address: str) -> None:
-        """The node there lacks a majority. If it is the only one, a load balancer may lead to a better one.
+        """Replaces the only stream if it leads through a load balancer to a node without a majority.
 
-        That takes a new connection.
+        The load balancer may send a new connection to a better node.
         """
         stream = self.by_address.get(address)
         if stream is None or self.ready() != [stream]:
@@ -237,7 +244,7 @@ class StreamPool:
             stream.retire()
 
     def _detach(self, stream: NodeStream, actual_node: int) -> bool:
-        """Removes the stream from `by_node`, except as the stream of `actual_node`. True: it was there."""
+        """Removes the stream from `by_node` for all nodes but `actual_node`. Returns whether it had any."""
         nodes = [node for node, known in self.by_node.items() if known is stream and node != actual_node]
         for node in nodes:
             del self.by_node[node]
@@ -252,7 +259,7 @@ class StreamPool:
             self._grace_timer = self._loop.call_later(DEPARTED_GRACE_S, self._close_departed)
 
     def _departed(self) -> tuple[list[NodeStream], set[str]]:
-        """The streams and the addresses of channels to close."""
+        """Returns the streams to close, and the addresses whose channels should be closed."""
         nodes = self._router.nodes()
         streams = [s for s in self.by_address.values() if s.ready and s.node not in nodes]
         if len(streams) == len(self.ready()):

@@ -1,1 +1,1 @@
-"""What the service Devices does, over any store of keys. Nodes and the SDK's fake run this same code."""
+"""Implements the Devices service on any key-value store, for both nodes and the SDK's fake."""

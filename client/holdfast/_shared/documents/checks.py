@@ -26,7 +26,7 @@ _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 
 @lru_cache
 def _checked_fields(kind: Any) -> list[str]:
-    """The texts of a class of requests that `check_request` knows."""
+    """Returns the names of the string fields that `check_request` checks in a request class."""
     texts = (field.name for field in kind.DESCRIPTOR.fields if field.type == field.TYPE_STRING)
     return [name for name in texts if name in _BYTES_MAX]
 
@@ -68,7 +68,7 @@ def check_version(document: Document, request: Any) -> None:
 
 
 def new_field(request: Any) -> str:
-    """What a request uses that needs feature level 4; empty: nothing."""
+    """Returns the name of a field in the request that needs feature level 4, or "" if there is none."""
     return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
 
 

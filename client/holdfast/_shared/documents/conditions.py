@@ -1,6 +1,7 @@
-"""Conditions on the fields of a document, such as `reported/firmware<1.2`. devices.proto has their rules.
+"""Conditions on the fields of a document, such as `reported/firmware<1.2`.
 
-Invariant: a value is never put into an order that it does not have. It gets a `Doubt` instead.
+devices.proto defines their rules. Invariant: values that have no natural order are never forced into one.
+Comparing them produces a `Doubt` instead.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from holdfast.v1.devices_pb2 import DeviceDoubt
 ROOTS: Final = ("desired", "reported", "labels", "delta")
 BYTES_MAX: Final = 1024
 ORDERED_CHARS_MAX: Final = 128
-"""A longer text has no order, which limits the work for one value."""
+"""The longest string that can be ordered, which limits the work for one value."""
 VERDICTS_MAX: Final = 1000
-"""Kept for texts, because a fleet has few different versions."""
+"""The size of the cache of verdicts for strings. It helps because a fleet has few versions."""
 
 Doubt: TypeAlias = "DeviceDoubt.Kind.ValueType"
 Verdict = tuple[bool, Doubt]
@@ -40,7 +41,7 @@ _CONDITION: Final = re.compile(
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _WORD: Final = re.compile(r"[^\s\"'`\u2018-\u201f<>=!~^&|,;*?()]+")
 _KEYWORDS: Final = ("True", "TRUE", "False", "FALSE", "None", "Null", "NULL")
-"""Of Python and SQL. As words, they would find only such texts."""
+"""Python and SQL keywords, which are refused because they would match only those literal strings."""
 _OTHER_SYNTAX: Final = re.compile(r"[][.*?,()'`]|~(?![01])|[:/]$|//")
 _WILDCARD: Final = re.compile(r"[*%]|(?<=[0-9]\.)[xX]$")
 _VERSION: Final = re.compile(r"[vV]?([0-9]+$|[0-9]+(?:\.[0-9]+)+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.-]+)?")
@@ -68,7 +69,7 @@ def path_of(text: str, field: str) -> patches.Path:
 
 
 def _guess(text: str) -> str:
-    """The path that someone may mean who knows the queries of AWS, Azure or Ditto."""
+    """Suggests the path that a user of AWS, Azure or Ditto queries may have meant."""
     names = [name for name in re.findall(r"[\w-]+", text) if name not in ("shadow", "state", "properties")]
     first = names[0].lower() if names else ""
     if first.startswith("connect"):
@@ -79,7 +80,7 @@ def _guess(text: str) -> str:
 
 
 def value_at(found: Any, names: patches.Path) -> Any:
-    """What these names lead to in a section. None: nothing."""
+    """Returns the value at a path within a section, or None if there is none."""
     for name in names:
         if isinstance(found, dict):
             found = found.get(name)
@@ -100,12 +101,15 @@ def _json(text: str, field: str) -> Any:
 
 
 def _natural(text: str) -> tuple[Any, ...]:
-    """Sorts runs of digits as numbers, so that rc9 comes before rc10."""
+    """Returns a sort key that compares runs of digits as numbers, so that rc9 comes before rc10."""
     return tuple(int(part) if at % 2 else part for at, part in enumerate(_DIGITS.split(text)))
 
 
 def _version(text: str) -> tuple[Any, ...] | None:
-    """Sorts as versions do: 1.2-rc1, 1.2 and 1.2.0, 1.10. None: the text is no version."""
+    """Returns a sort key for a version, or None if the text is not a version.
+
+    For example, 1.2-rc1 < 1.2 = 1.2.0 < 1.10.
+    """
     if not (found := _VERSION.fullmatch(text)):
         return None
     numbers = [int(part) for part in found[1].split(".")]
@@ -115,13 +119,16 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
 
 def _loose(text: str) -> str:
-    """The same for texts that people take for the same: in another case, or as 1.2 and v1.2.0."""
+    """Normalizes a string, ignoring case and the difference between versions like 1.2 and v1.2.0."""
     text = unicodedata.normalize("NFC", text).strip().casefold()
     return str(_version(text) or text)
 
 
 def _is_same(one: Any, other: Any) -> bool:
-    """Of two values that Python holds equal. Here 1 equals 1.0, but not true."""
+    """Returns whether two values that are equal in Python are equal in JSON, where 1 is not true.
+
+    The numbers 1 and 1.0 still count as equal.
+    """
     if type(one) is dict:
         return all(_is_same(value, other[name]) for name, value in one.items())
     if type(one) is list:
@@ -133,11 +140,11 @@ class Condition:
     """One parsed condition.
 
     Attributes:
-        path: begins with one of ROOTS, or is a field of the connection.
+        path: The field to test. It begins with one of `ROOTS`, or is a field of the connection.
     """
 
     def __init__(self, text: str) -> None:
-        """Raises INVALID for the field `where`."""
+        """Parses the condition. Raises INVALID for the field `where` if it is malformed."""
         if (size := len(checked_text(text, "where").encode())) > BYTES_MAX:
             raise invalid("where", f"a condition has {size} bytes, at most {BYTES_MAX} are allowed")
         self.text = text
@@ -151,7 +158,7 @@ class Condition:
         self._value, self._word = self._literal(found[4])
         if self._operator == "in" and type(self._value) is not list:
             raise self._refusal('needs a JSON array after `in`, such as ["eco","off"]')
-        # What equals the field: the values, and as texts how they are written. So 1.2 finds "1.2" too.
+        # A field matches either the parsed values or their source text, so 1.2 also finds "1.2".
         written = [found[4] if self._word is None else self._word]
         self._values = [self._value]
         if self._operator == "in":
@@ -178,7 +185,7 @@ class Condition:
         return invalid("where", f"{self.text[:80]!r} {text}")
 
     def _literal(self, text: str) -> tuple[Any, str | None]:
-        """The value, and if it is a number or text, that as text."""
+        """Parses a literal, and returns its value and, for a number or a string, its text."""
         if _NUMBER.fullmatch(text):
             return _json(text, "where"), text
         if text in ("true", "false", "null") or text.startswith(('"', "[", "{")):
@@ -192,7 +199,10 @@ class Condition:
         return text, text
 
     def judge(self, value: Any) -> Verdict:
-        """Whether the value meets the condition, and why that may be doubted. None: the field is missing."""
+        """Returns whether a value meets the condition, and any reason to doubt that result.
+
+        Pass None for a missing field.
+        """
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
             return self._verdict(value)
         if (verdict := self._verdicts.get(value)) is None:
@@ -216,7 +226,7 @@ class Condition:
         return kind == "!=", SIMILAR if self._resembles(value) else CLEAR
 
     def _resembles(self, value: Any) -> bool:
-        """Whether the writer may mean this value too, though it is not equal."""
+        """Returns whether the condition's author may have meant this value too, although it is not equal."""
         if self._has_text and type(value) in (int, float, bool):
             value = patches.dumps(value)
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
@@ -245,7 +255,8 @@ class Condition:
             is_clear = not may_differ or self._as_version(str(value)) in (None, verdict)
             return verdict, CLEAR if is_clear else AMBIGUOUS
         if type(value) is int or (type(value) is float and value.is_integer()):
-            value = str(int(value))  # 2 is a version. The number 1.1 is none, because it may have been 1.10.
+            # The number 2 counts as a version, but 1.1 does not, because it may have been 1.10.
+            value = str(int(value))
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
             return False, INCOMPARABLE
         if (as_version := self._as_version(value)) is not None:
@@ -258,6 +269,6 @@ class Condition:
         return (holds(_natural(value), self._natural), CLEAR) if is_text else (False, INCOMPARABLE)
 
     def _as_version(self, text: str) -> bool | None:
-        """None: one of the two is no version."""
+        """Compares the text with the operand as versions. Returns None if either is not a version."""
         version = self._version and _version(text)
         return _ORDERS[self._operator](version, self._version) if version else None

@@ -1,4 +1,4 @@
-"""Whether a device has confirmed a field. Verdicts, later writes and searches all ask here.
+"""Decides whether a device has confirmed a field, for verdicts, later writes and searches.
 
 A field is *confirmed* if the device's report agrees with its value, and no mark doubts that report. A deleted
 field is confirmed if the report lacks it, or has got another value since. See docs/design/rollouts.md.
@@ -19,16 +19,19 @@ SHOWN_CHARS_MAX: Final = 200
 
 
 class Confirmations:
-    """Of one document, as it is now. Times count from its creation."""
+    """Determines which fields of a document are confirmed. Times are relative to its creation."""
 
     def __init__(self, record: DeviceRecord) -> None:
         self._record, self._doubts = record, marks.doubted(record)
         self.desired, self._reported = marks.values_of(record.desired), marks.values_of(record.reported)
 
     def objection(self, path: Path, wanted: Any, deleted: Any = None) -> str:
-        """Why the field is not confirmed; empty: it is.
+        """Returns why a field is not confirmed, or "" if it is.
 
-        wanted: None for a deletion. deleted: the value that an undo has deleted, which no mark keeps.
+        Args:
+            path: The field.
+            wanted: The desired value, or None for a deletion.
+            deleted: The value that an undo has deleted, which no mark keeps.
         """
         actual, name = patches.at(self._reported, path), patches.where(path)
         if any(marks.overlap(path, each) for each in self._doubts):
@@ -45,7 +48,7 @@ class Confirmations:
         )
 
     def _is_left_over(self, path: Path, actual: Any, deleted: Any) -> bool:
-        """Whether the report has the deleted value, or is older than the deletion."""
+        """Returns whether the report still has the deleted value, or is older than the deletion."""
         deletions: list[tuple[int, Any]] = []
         for mark in self._record.marks[:]:
             if any(each.path == path and each.value is None for each in marks.restored_of(mark)):
@@ -59,13 +62,13 @@ class Confirmations:
         return self.reported_ms([path]) <= at_ms or (value is not None and patches.agrees(value, actual))
 
     def reported_ms(self, paths: Iterable[Path]) -> int:
-        """When the report of these fields last changed. 0: it has none of them."""
+        """Returns when the report of these fields last changed, or 0 if it has none of them."""
         stamps = Section("reported", self._record.reported, 0).stamps()
         found = (it.time_ms for path in paths for at, it in stamps.items() if at[: len(path)] == path)
         return max(found, default=0)
 
     def unconfirmed(self, mark: Mark) -> list[Path]:
-        """Those of the fields that this rollout or its undo has sent."""
+        """Returns the fields that this rollout or its undo has sent and the device has not confirmed."""
         sent = {each.path: each.value for each in marks.restored_of(mark)}
         for field in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
             if field.holder == Holder.ROLLOUT:
@@ -81,7 +84,7 @@ class Confirmations:
 
 
 def untried(record: DeviceRecord) -> list[Path]:
-    """The fields of rollouts that the device has fetched, and not confirmed."""
+    """Returns the rollout fields that the device has fetched but not confirmed."""
     fetched = [mark for mark in record.marks[:] if mark.HasField("fetched_ms")]
     if not fetched:
         return []
@@ -90,7 +93,7 @@ def untried(record: DeviceRecord) -> list[Path]:
 
 
 def beyond_delta(record: DeviceRecord) -> list[Path]:
-    """As `DeviceDocument.unconfirmed`: the fields that are not in sync, though no delta shows it."""
+    """Returns the fields that are out of sync but not in the delta (`DeviceDocument.unconfirmed`)."""
     if not record.marks:
         return []
     confirmations, paths = Confirmations(record), set(marks.doubted(record))

@@ -15,7 +15,7 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 RUN: Final = struct.Struct("<Q")
-"""The value of BRIDGE_KEY is this, and then the id of the bridge's job."""
+"""The format of the run id at the start of `BRIDGE_KEY`'s value. The bridge's job id follows it."""
 ROOT: Final = "connection"
 FIELDS: Final = ("state", "since_ms", "rejected", "rejection", "rejection_ms")
 STATES = CONNECTED, DISCONNECTED, UNKNOWN = "connected", "disconnected", "unknown"
@@ -23,7 +23,7 @@ REJECTION_CHARS_MAX: Final = 200
 
 
 def run_in(value: bytes, home: int) -> int:
-    """What valid notes have as their run, given the value of BRIDGE_KEY. 0: none is valid."""
+    """Returns the run that valid notes carry, given the value of `BRIDGE_KEY`, or 0 if none is valid."""
     return RUN.unpack_from(value)[0] ^ home if len(value) >= RUN.size else 0
 
 
@@ -34,7 +34,7 @@ def unfinished_upgrade(field: str) -> HoldfastError:
 
 
 def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
-    """Those of `DeviceConnection` that have a value. run: as from `run_in`."""
+    """Returns the `DeviceConnection` fields that have a value. `run` is the result of `run_in`."""
     noted = record.connection
     found: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
     if run and noted.run == run:
@@ -48,7 +48,10 @@ def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
 
 
 def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home: int) -> bool:
-    """Returns whether the record has changed. A retry or a late note changes nothing."""
+    """Applies a bridge's note, and returns whether the record changed.
+
+    A retried or late note changes nothing.
+    """
     noted, run = record.connection, note.run ^ home
     if noted.run == run and note.number <= noted.number:
         return False

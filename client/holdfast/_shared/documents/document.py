@@ -23,28 +23,37 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 
 SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
-"""A Sync that changes nothing is written at most once in this time."""
+"""The minimum interval between writes for Syncs that change nothing."""
 RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
 DEFLATE_RECEIPTS_MAX: Final = 8
-"""A document with more is not compressed: it is written often, and receipts are mostly random bytes."""
+"""The most receipts that a compressed document may have.
+
+A document with more is written often, and its receipts are mostly random bytes.
+"""
 SEQUENCE_MS: Final = 600_000
-"""After this time a lower sequence counts again, so a device whose clock was set back is not locked out."""
+"""How long lower sequence numbers are refused.
+
+The limit keeps a device whose clock was set back from being locked out.
+"""
 TRANSIT_MS: Final = 1000
-"""Added to `waited_ms`, for the time that a retry spends in transit."""
+"""An allowance for the time that a retry spends in transit, which is added to `waited_ms`."""
 LEAP: Final = 1_000_000
-"""Of a copy whose version is ahead of its age."""
+"""How far the version of a copied document jumps if it is already ahead of the document's age."""
 _ID: Final = operator.attrgetter("id")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
 _ISSUED_POINT: Final = re.compile(r"[0-9a-f]{1,16}\.[\w-]{6}~?")
 MIXED: Final = "~"
-"""Ends the point of a device that also has settings from another document."""
+"""The suffix of a point whose device also has settings from another document."""
 UNSENT_MAX: Final = 16
 VERSION_MAX: Final = 2**32 - 1
-"""A document with this version refuses changes, because a device would ignore a lower or repeated one."""
+"""The highest version.
+
+A document that reaches it refuses changes, because a device would ignore a lower or repeated version.
+"""
 
 
 def _version_at(age_ms: int, first: int) -> int:
-    """More than a document of this age has used up, including its earlier leaps.
+    """Returns a version above any that a document of this age has used, including earlier leaps.
 
     It rises by hundreds each second in the first hour, and still by one after 8 years, and fits 31 bits for
     139 years. No constant rate does both. The first version counts as the age at which it is reached.
@@ -60,10 +69,11 @@ class Document(StoredDocument):
     """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
 
     Attributes:
-        key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
-        version: includes the changes that were made to this object. 0: below feature level 4.
-        must_be_stored: it has changed in a way that raises neither a revision nor the version.
-        has_leapt: its version follows from its age, so each read gives a higher one until it is written.
+        key_revision: The revision of its key, or 0 if the document does not exist yet. Set it after a write.
+        version: The version, including changes made to this object. It is 0 below feature level 4.
+        must_be_stored: Whether it has changed in a way that raises neither a revision nor the version.
+        has_leapt: Whether its version was derived from its age. If so, each read gives a higher version until
+            the document is written.
     """
 
     must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = False
@@ -94,7 +104,10 @@ class Document(StoredDocument):
             receipts[-1].answer = key_revision + 1
 
     def _adopt(self, home: Home) -> None:
-        """For a document without this key's seal: a new one, a copy, or one from before feature level 4."""
+        """Sets up the version and flags of a document that lacks this key's seal.
+
+        Such a document is new, is a copy, or dates from before feature level 4.
+        """
         record = self.record
         if not self.key_revision:
             if home.seals:
@@ -122,13 +135,16 @@ class Document(StoredDocument):
             self.has_leapt = True
 
     def count_from(self, version: int) -> None:
-        """Raises the version to this one, for a device that has had another document."""
+        """Advances the version to `version`, for a device that previously had another document."""
         if self.version < version <= VERSION_MAX:
             self.version = self.record.first_version = version
             self.record.hidden_versions, self._is_hidden = 0, False
 
     def _count_change(self, *, is_hidden: bool = False) -> None:
-        """All changes of one write make one version. is_hidden: the device cannot see this one."""
+        """Increments the version, at most once per write.
+
+        `is_hidden` marks a change that the device cannot see.
+        """
         if not self._has_changed and (self.version or (self._home is not None and self._home.seals)):
             if self.version == VERSION_MAX:
                 message = (
@@ -144,7 +160,7 @@ class Document(StoredDocument):
         self._has_changed = True
 
     def _completed(self, stored: DeviceRecord.Section) -> int:
-        """Gives the key's revision to the latest changes, which have none. Returns that of the section."""
+        """Assigns the key's revision to changes that have none yet, and returns the section's revision."""
         if not (revisions := stored.revisions):
             return 0
         if 0 < (last := revisions[-1]) < self.key_revision and not self._is_copy:
@@ -157,7 +173,11 @@ class Document(StoredDocument):
         return self.key_revision
 
     def _complete_row_revision(self) -> None:
-        """As `_completed`. A copy's fields get one revision, so either all are from the row or none is."""
+        """Assigns the key's revision to `row_revision` if it has none yet, or if the document is a copy.
+
+        All fields of a copy get the same revision, so either all of them count as coming from the row or none
+        does.
+        """
         record = self.record
         if not record.row_revision:
             record.row_revision = self.key_revision
@@ -168,7 +188,7 @@ class Document(StoredDocument):
                 record.ClearField("row_revision")
 
     def encoded(self) -> bytes:
-        """With a version, it must be written with `ends_with_revision`."""
+        """Serializes the document. If it has a version, write the result with `ends_with_revision`."""
         record = self.record
         record.version, record.seal, receipts = self.version, 0, record.receipts
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
@@ -197,7 +217,7 @@ class Document(StoredDocument):
         again: Collection[patches.Path] = (),
         times_ms: Mapping[patches.Path, int] | None = None,
     ) -> bool:
-        """As `Section.patch`. A change raises the version."""
+        """Patches a section like `Section.patch`, and increments the version if anything changed."""
         is_plain = not (replace or again or times_ms)
         has_changed = flat.patch(name, self._stored[name], patch, self._age_ms) if is_plain else None
         if has_changed is None:
@@ -208,20 +228,21 @@ class Document(StoredDocument):
         return has_changed
 
     def values(self, name: str) -> patches.Json:
-        """The values of a section. This is cheaper than `section`."""
+        """Returns the values of a section. This is cheaper than `section`."""
         try:
             return dict(patches.loads(self._stored[name].json or "{}"))
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 
     def revision(self, *names: str) -> int:
-        """The highest revision of these sections, as they were read."""
+        """Returns the highest revision of these sections at the time they were read."""
         return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
 
     def withhold_unfetched(self) -> None:
-        """Makes it what the device may be sent: a rollout's value goes out only once its deadline is stored.
+        """Hides the rollout values that the device has not fetched, so that the rest can be sent to it.
 
-        It must not be written afterwards. Its points fit no other state, so the device later gets everything.
+        A rollout's value may go out only once its deadline is stored. The document must not be written
+        afterwards. Its points match no other state, so the device later gets a full sync.
         """
         if self.record.marks and marks.unfetched(self.record):
             self.section("desired").patch(marks.fetched_values(self.record), self.now_ms, replace=True)
@@ -247,11 +268,11 @@ class Document(StoredDocument):
             raise self._foreign() from None
 
     def is_unknown(self, name: str) -> bool:
-        """Whether nothing says what a section holds. An unknown section is not an empty one."""
+        """Returns whether the section's content is unknown, which is not the same as empty."""
         return not self._stored["desired"].json and (name == "desired" or not self.key_revision)
 
     def make_known(self) -> None:
-        """Records that `desired` is meant as it is, even if it is empty."""
+        """Marks `desired` as complete and intended, even if it is empty."""
         if not self._stored["desired"].json:
             self._stored["desired"].json, self.must_be_stored = "{}", True
         if self.record.is_partial:
@@ -269,7 +290,10 @@ class Document(StoredDocument):
             del self.record.unsent_revisions[:-UNSENT_MAX]
 
     def note_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
-        """Call it after a write's patches. is_initial: the write requires that there are no settings yet."""
+        """Records for write-behind which paths this write erases. Call it after applying the patches.
+
+        Set `is_initial` if the write requires that there are no settings yet.
+        """
         if self._home is None or not self._home.is_stored or self._home.is_mirror:
             self.record.ClearField("intents")  # they would have gaps
         elif is_initial:
@@ -313,7 +337,10 @@ class Document(StoredDocument):
         return self._point_at(name, self._revisions[name])
 
     def _revision_at(self, name: str, since: str, point: str) -> int:
-        """The revision of a point; -1 if it is not one of this section. point: the present one."""
+        """Returns the revision in the point `since`, or -1 if it is not a point of this section.
+
+        `point` is the section's current point.
+        """
         if self._is_withheld or not (found := _POINT.fullmatch(since)):
             return -1
         revision = int(found[1], 16)
@@ -321,7 +348,7 @@ class Document(StoredDocument):
         return revision if found[2] == expected.partition(".")[2] else -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
-        """`patch`, `point`, `full` and `version` of a response."""
+        """Returns the changes since a point, as the `patch`, `point`, `full` and `version` of a response."""
         if since == (point := self.point(name)):
             return {"point": point}
         found: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
@@ -337,7 +364,7 @@ class Document(StoredDocument):
         return found
 
     def _is_mixed(self, since: str) -> bool:
-        """Whether a device with this point has settings from another document."""
+        """Returns whether a device with this point has settings from another document."""
         if not _ISSUED_POINT.fullmatch(since):
             return False
         twin = copy.copy(self)
@@ -345,7 +372,10 @@ class Document(StoredDocument):
         return since.partition(".")[2] not in [it.point("desired").partition(".")[2] for it in (self, twin)]
 
     def _overlay(self, since: str, point: str) -> dict[str, Any]:
-        """As `changes`, but never `full`. Its point brings a full sync once `desired` is given whole."""
+        """Returns the changes like `changes`, but always as a patch and never as a full replacement.
+
+        The returned point triggers a full sync once the whole of `desired` has been given.
+        """
         if since == point:
             return {"point": point + MIXED}
         if self._is_withheld:  # the withheld fields look deleted
@@ -373,7 +403,10 @@ class Document(StoredDocument):
     # ---- retried and late requests ----
 
     def take_sequence(self, sequence: int) -> bool:
-        """Records that of a report. Returns whether it is new. Raises CONDITION_FAILED if it is late."""
+        """Records a report's sequence number, and returns whether it is new.
+
+        Raises CONDITION_FAILED if the report is late.
+        """
         record = self.record
         latest = record.sequence if abs(self._age_ms - record.sequence_ms) < SEQUENCE_MS else 0
         if sequence < latest:
@@ -395,7 +428,7 @@ class Document(StoredDocument):
         return receipt_id(request_id) in map(_ID, self.record.receipts[:])
 
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
-        """The stored receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
+        """Returns the stored receipt of an earlier attempt, if any. Raises TOO_LATE if it may be gone."""
         if not waited_ms and receipt.id.to_bytes(8, "little") not in self._data:
             return None
         receipts = self.record.receipts[:]

@@ -1,4 +1,4 @@
-"""What an update and an import do to a document. Errors are INVALID."""
+"""Applies updates and imports to a document. Bad input raises INVALID."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from holdfast.v1 import devices_pb2 as pb
 
 IMPORTED_VERSION_MAX: Final = 2**31 - 1
 TIMES_MAX: Final = 10 * patches.FIELDS_MAX
-"""Of an imported section. Inner objects and fields that are gone may have one too."""
+"""The most timestamps in an imported section. Inner objects and deleted fields may have one too."""
 
 
 class Edit:
-    """The patches of an update, by section, and its options of the same names."""
+    """The patches of an update, by section, together with the request's options."""
 
     def __init__(
         self, given: dict[str, Json], replace: bool, replace_paths: Sequence[str], resend: bool,
@@ -41,7 +41,7 @@ class Edit:
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
     def apply(self, document: Document, changes: pb.DeviceChanges) -> bool:
-        """Fills in `changes`, and returns whether there are any."""
+        """Applies the patches, describes the effect in `changes`, and returns whether there was any."""
         changes.SetInParent()
         is_marked, has_changed = bool(document.record.marks), False
         untried = confirmation.untried(document.record) if is_marked else []
@@ -81,7 +81,11 @@ class Edit:
         marks.take_over(document, paths, untried, from_device=self._from_device)
 
     def _set_by_hand(self, before: Json) -> list[Path]:
-        """Not those that a device only echoes. Some firmware confirms a setting in both sections."""
+        """Returns the desired paths that this update sets by hand.
+
+        Values that a device merely echoes are left out, because some firmware confirms a setting in both
+        sections.
+        """
         if self._replace:
             return [marks.EVERYTHING]
         report = patches.fields(self._given.get("reported", {}))
@@ -95,7 +99,7 @@ class Edit:
         return given + [path[1:] for path in self._replaced if path[0] == "desired"]
 
     def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
-        """The fields and deletions that change nothing, but that the device is to get."""
+        """Returns the fields and deletions that change nothing, but must be resent to the device."""
         if not (self._resend or document.record.reported.json):
             return {}
         same = {
@@ -115,7 +119,10 @@ class Edit:
 
 
 def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:
-    """Whether the device reports something else. Silence does not count: many report only some settings."""
+    """Returns whether the device reports a value other than the desired one.
+
+    A missing field does not count, because many devices report only some of their settings.
+    """
     for name in path:
         if type(reported) is not dict:
             return True
@@ -125,10 +132,10 @@ def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:
 
 
 class Imported:
-    """A document from elsewhere.
+    """A document that is being imported.
 
     Attributes:
-        values: of each section that is given.
+        values: The values of each section that the import includes.
     """
 
     def __init__(self, given: pb.DeviceDocument, *, is_partial: bool = False) -> None:
@@ -152,7 +159,10 @@ class Imported:
         )
 
     def completes(self, document: Document) -> bool:
-        """Whether it gives all settings of a partial document. Exports have {} for unknown settings too."""
+        """Returns whether the import supplies all the settings of a partial document.
+
+        An empty section does not prove that, because exports also use {} for unknown settings.
+        """
         is_whole = "desired" in self.values and not self._is_partial
         return is_whole and document.record.is_partial and not document.is_unknown("desired")
 
@@ -172,5 +182,5 @@ class Imported:
             document.make_known()
         if self._given.HasField("row_version") and "desired" in self.values:
             document.record.row_version = self._given.row_version
-            document.make_known()  # even {} is meant, as a deleted row
+            document.make_known()  # even {} is intended, and stands for a deleted row
         document.count_from(self._given.version)

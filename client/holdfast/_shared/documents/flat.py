@@ -1,9 +1,10 @@
-"""Patches a flat section, and finds its changes, without parsing its JSON. Most syncs need no more.
+"""A fast path that patches a flat section and finds its changes without parsing its JSON.
 
-A section is *flat* if it has no inner object and no deleted field, and SEPARATOR occurs only between its
-fields. Each function returns None if it cannot do the job, and has then changed nothing. Use `Section` then.
+Most syncs need nothing more. A section is *flat* if it has no inner object and no deleted field, and
+`SEPARATOR` occurs only between its fields. A function that cannot handle its input changes nothing and
+returns None, and the caller falls back to `Section`.
 
-Invariant: results and stored bytes are those of `Section`.
+Invariant: the results and the stored bytes are the same as with `Section`.
 """
 
 from __future__ import annotations
@@ -19,18 +20,24 @@ from holdfast._shared.documents.section import TRAIL_MAX, store_stamps
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 SEPARATOR: Final = ',"'
-"""Precedes each field but the first. It can also occur in a list, or where a string ends with a comma."""
+"""The text before each field but the first.
+
+It can also occur in a list, or where a string ends with a comma.
+"""
 PATCH_FIELDS_MAX: Final = 8
-"""Each field of a patch costs a search of the text, so `Section` is faster for large patches."""
+"""The largest patch for this path.
+
+Each field costs a search of the text, so `Section` is faster for larger patches.
+"""
 
 
 def _is_flat(stored: DeviceRecord.Section, text: str, count: int) -> bool:
-    """count: of its stamps."""
+    """Returns whether a section with this JSON text and `count` stamps is flat."""
     return text.rfind("{") == 0 and text.count(SEPARATOR) + 1 == count and not stored.deleted
 
 
 def changes_since(stored: DeviceRecord.Section, revision: int) -> str | None:
-    """The patch from an earlier revision to this one, as JSON."""
+    """Returns the JSON patch from an earlier revision to the current one, or None if it cannot."""
     text, used = stored.json, stored.stamps[:]
     if not _is_flat(stored, text, len(used)) or revision not in accumulate(stored.trail[:], operator.sub):
         return None

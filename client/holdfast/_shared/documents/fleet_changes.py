@@ -1,6 +1,7 @@
-"""What a write of a key has changed in a device's document, for the watch of a fleet.
+"""Computes what a write has changed in a device's document, for watches on a fleet.
 
-The values are compared, not the revisions of the fields: in a mirror or a copy, those are all new each time.
+It compares values rather than field revisions, because in a mirror or a copy every write renews all the
+revisions.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ def _document(device: str, value: bytes | None, revision: int) -> Document | Non
 
 
 def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: int) -> pb.FleetChange | None:
-    """None: the key is no device, or the device was only heard.
+    """Returns the change that a write made, or None if the key is not a device or no value changed.
 
-    before: None if there was no key, or its value is not known, as in a very large write.
+    `before` is None if the key did not exist or its previous value is unknown, as in a very large write.
     """
     try:
         device = key.decode()

@@ -15,8 +15,11 @@ WRITES_MAX: Final = 1000
 _UNKNOWN_REVISION: Final = 1 << 63
 
 Row = dict[str, Any]
-"""revision, time_ms, section, path and value. Also author and previous, if the write is kept, and then
-rollout and taken_back, if a rollout made it."""
+"""One changed field, with the keys revision, time_ms, section, path and value.
+
+If the shard still has the write, there are also author and previous, and if a rollout made that write,
+rollout and taken_back.
+"""
 Stamped = tuple[dict[str, Any], Mapping[str, Stamp]]
 """The values of a section, and their stamps by JSON Pointer."""
 
@@ -33,9 +36,9 @@ class Write(NamedTuple):
 
 
 def rows(device: str, writes: Sequence[Write], current: Mapping[str, Stamped]) -> Iterator[list[Row]]:
-    """The changed fields of each write, newest first; then the older fields that remain.
+    """Yields the changed fields of each write, newest first, and then the remaining older fields.
 
-    current: the sections of the document now. Empty: it was deleted.
+    `current` holds the document's current sections, and is empty if the document was deleted.
     """
     yield from (list(_of_write(device, write)) for write in writes if not write.is_touch)
     yield _of_stamps(current, min((write.revision for write in writes), default=_UNKNOWN_REVISION))
@@ -56,7 +59,7 @@ def _of_write(device: str, write: Write) -> Iterator[Row]:
 
 
 def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
-    """By path: the rollout that has made a change there. After a change by hand, none holds the field."""
+    """Returns the rollout behind the change at each path. A field changed by hand has none."""
     if before.record.desired.json == after.record.desired.json:
         return {}
     withdrawn = {mark.id for mark in after.record.marks if mark.withdrawn}
@@ -68,7 +71,7 @@ def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
 
 
 def _of_stamps(current: Mapping[str, Stamped], before: int) -> list[Row]:
-    """The fields that got their value before a revision. Who set them, and from what, is not known."""
+    """Returns the fields last set before a revision. Their authors and previous values are unknown."""
     found = []
     for name, (values, stamps) in current.items():
         for path, value in patches.fields(values).items():

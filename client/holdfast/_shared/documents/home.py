@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 SEAL: Final = struct.Struct("<BII")
 SEAL_TAG: Final = 9 << 3 | 1
-"""Of DeviceRecord.seal, so that earlier releases skip it."""
+"""The protobuf tag of DeviceRecord.seal, which lets earlier releases skip the seal."""
 LOW_BITS: Final = 2**32 - 1
 
 
@@ -21,12 +21,13 @@ class Home(NamedTuple):
     """A namespace in one incarnation of a cluster.
 
     Attributes:
-        number: differs from that of any other home.
-        seals: the cluster has feature level 4.
-        is_old: it dates from before that level, so documents without a seal may be its own.
-        is_mirror: it is not the primary, so copies keep the versions of their source.
-        is_stored: a consumer stores its keys in a database, and the cluster has feature level 7.
-        is_plain: the documents that are created now will never be deflated.
+        number: A number that distinguishes this home from all others.
+        seals: Whether documents are sealed, which requires feature level 4.
+        is_old: Whether the namespace predates that level, so that documents without a seal may be its own.
+        is_mirror: Whether it is a mirror rather than the primary, so that copies keep the versions of their
+            source.
+        is_stored: Whether a consumer stores its keys in a database, and the cluster has feature level 7.
+        is_plain: Whether documents created now will never be deflated.
     """
 
     number: int
@@ -37,7 +38,10 @@ class Home(NamedTuple):
     is_plain: bool = False
 
     def seal(self, device: str, key_revision: int) -> bytes:
-        """The name counts because a key in another shard can get the same revision."""
+        """Returns the seal for a device's document at a revision.
+
+        The seal covers the name, because a key in another shard can get the same revision.
+        """
         return SEAL.pack(SEAL_TAG, self.number ^ zlib.crc32(device.encode()), key_revision & LOW_BITS)
 
 
@@ -45,6 +49,6 @@ class Home(NamedTuple):
 def home_of(
     namespace: str, drawn: int, incarnation: int, seals: bool, is_stored: bool = False, is_plain: bool = False
 ) -> Home:
-    """drawn: Namespace.home."""
+    """Returns the home of a namespace. `drawn` is the value of `Namespace.home`."""
     number = zlib.crc32(f"{incarnation} {drawn} {namespace}".encode())
     return Home(number, seals, not drawn, is_stored=is_stored, is_plain=is_plain)

@@ -13,11 +13,14 @@ from holdfast._shared.documents import patches
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 BYTES_MAX: Final = 16 << 10
-"""Of the erased paths. Beyond it, the oldest are forgotten."""
+"""The maximum total size of the erased paths. Beyond it, the oldest are forgotten."""
 
 
 def complete(intents: DeviceRecord.Intents, key_revision: int, *, is_copy: bool) -> None:
-    """Gives the key's revision to the latest entries, which have none. Those of a copy are foreign."""
+    """Assigns the key's revision to entries that have none yet.
+
+    In a copy it replaces all revisions, because they come from elsewhere.
+    """
     for erasure in intents.erasures:
         if is_copy or not erasure.revision:
             erasure.revision = key_revision
@@ -30,14 +33,14 @@ def complete(intents: DeviceRecord.Intents, key_revision: int, *, is_copy: bool)
 def erased(
     given: Mapping[str, patches.Json], replace: bool, replace_paths: Sequence[str] = ()
 ) -> Iterator[str]:
-    """The pointers that the patches of these sections delete or replace."""
+    """Yields the JSON Pointers that the patches of these sections delete or replace."""
     yield from (f"/{path}" for path in (given if replace else replace_paths))
     if not replace:
         yield from (patches.pointer(at) for at, value in patches.fields(dict(given)).items() if value is None)
 
 
 def note(intents: DeviceRecord.Intents, paths: Sequence[str], *, has_changed: bool) -> bool:
-    """Returns whether it has recorded them. A write that only repeats earlier ones is no news."""
+    """Records erased paths, and returns whether it did. It skips a write that only repeats others."""
     known = {each.path: each.revision for each in intents.erasures}
     if not paths or (not has_changed and known.keys() >= set(paths)):
         return False

@@ -1,4 +1,4 @@
-"""The methods List, Find and Count: loops of scans. search.py examines the page of one scan."""
+"""Implements List, Find and Count as loops of scans. search.py examines each scan's page."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from holdfast.v1.device_record_pb2 import DeviceSearch
 PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
 PAGE_SCANS, PAGE_MS = 20, 250
 SCAN_KEYS, SEARCH_KEYS = 100, 500
-"""That one scan returns, and that it examines at a shard. Other work runs between two scans."""
+"""How many keys one scan returns, and how many it examines at a shard. Other work runs between two scans."""
 
 
 async def _search_of(store: Store, asked: DeviceSearch) -> Search:
-    """Also fills in `asked.run`."""
+    """Builds the search for a query, and fills in the query's `run` if it reads connections."""
     if not (search := Search(asked)).reads_connections:
         return search
     if not store.has_connections:
@@ -35,9 +35,10 @@ async def _search_of(store: Store, asked: DeviceSearch) -> Search:
 async def _scan(
     store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
 ) -> tuple[list[cache.KeyValue], bytes]:
-    """Examines the next documents. Returns the matches, and where to resume; empty: at the end.
+    """Examines the next documents, and returns the matches and a cursor, which is empty at the end.
 
-    That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
+    The cursor is a place in the namespace rather than in a shard, so no split, merge or retry makes a key
+    count twice.
     """
     scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
     if is_at_shard := store.searches_at_shards:
@@ -78,7 +79,7 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
                 )
                 size += message.ByteSize()
         is_full = len(response.documents) >= limit or size >= PAGE_BYTES
-        # Each shard takes a scan, also an empty one. So their number alone ends no empty page.
+        # Even an empty shard costs a scan, so the number of scans alone never ends an empty page.
         is_due = store.elapsed_ms >= PAGE_MS or (scans >= PAGE_SCANS and size > 0)
         if is_full or is_due or not response.next:
             break

@@ -34,10 +34,10 @@ class Marked(Protocol):
 
 
 class Holder(enum.IntEnum):
-    """Who has last decided about a field. The numbers are stored.
+    """Who last decided the value of a field. The numbers are stored.
 
-    UNCONFIRMED: no decision, but a doubt. The device may run another value than it has last reported.
-    DEVICE: it has answered the rollout's value with one of its own.
+    UNCONFIRMED is a doubt rather than a decision: the device may be running a value other than the one it
+    last reported. DEVICE means that the device answered the rollout's value with one of its own.
     """
 
     ROLLOUT = 0
@@ -51,8 +51,9 @@ class Field(NamedTuple):
     """A field that a rollout has set or deleted.
 
     Attributes:
-        depth: how many names of the path lead to the predecessor. Fewer than all if no object was there.
-        predecessor: None if there was none.
+        depth: How many names of the path lead to the predecessor. It is less than the path's length if a
+            parent object did not exist.
+        predecessor: The previous value, or None if there was none.
     """
 
     path: Path
@@ -65,8 +66,8 @@ class Restored(NamedTuple):
     """A field that was taken back from a device that had fetched it.
 
     Attributes:
-        value: what the device is to run again. None: it is not known.
-        is_fallback: `desired` has it only because the device reported it before the rollout.
+        value: The value that the device should return to, or None if it is not known.
+        is_fallback: Whether `desired` has the value only because the device reported it before the rollout.
     """
 
     path: Path
@@ -79,13 +80,16 @@ def doubt(path: Path) -> Field:
 
 
 def add_doubt(record: DeviceRecord, fields: list[Field], path: Path) -> None:
-    """Each doubt takes one report to drop. A device may send its first before it reads a queued value."""
+    """Marks a field as unconfirmed, twice if a value for it may still be queued at a broker.
+
+    Each report clears one doubt, and a device may send its first report before it reads the queued value.
+    """
     needed = 2 if may_be_queued(record, path) else 1
     fields += [doubt(path)] * (needed - fields.count(doubt(path)))
 
 
 def overlap(one: Path, other: Path) -> bool:
-    """Whether the paths are equal, or one leads into the other."""
+    """Returns whether the paths are equal, or one is a prefix of the other."""
     return one[: len(other)] == other[: len(one)]
 
 
@@ -106,7 +110,7 @@ def restored_of(mark: Mark) -> list[Restored]:
 
 
 def has_fallback(document: Marked, path: Path, value: Any) -> bool:
-    """Whether this desired value is only what an undo has taken from a report."""
+    """Returns whether this desired value is only a fallback that an undo took from a report."""
     found = (each for mark in document.record.marks[:] for each in restored_of(mark))
     return any(it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in found)
 
@@ -116,7 +120,7 @@ def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
 
 
 def holders(record: DeviceRecord) -> dict[Path, Mark]:
-    """The fields that rollouts hold, each with the mark of the latest."""
+    """Returns the fields that rollouts hold, each with the mark of the latest such rollout."""
     return {path: mark for mark in record.marks[:] for path in paths_of(mark)}
 
 
@@ -125,7 +129,7 @@ def find(document: Marked, rollout_id: int) -> Mark | None:
 
 
 def add(document: Marked, new: Mark) -> None:
-    """Makes it the latest mark, in place of an earlier one of its rollout. Old marks give way."""
+    """Appends a mark, replacing any earlier one of its rollout and evicting old marks if necessary."""
     marks = document.record.marks
     if (earlier := find(document, new.id)) is not None:
         marks.remove(earlier)
@@ -165,7 +169,7 @@ def take_over(
 ) -> None:
     """Records that these desired fields are set by hand, whether or not their values change.
 
-    untried: from `confirmation.untried`, before the change.
+    `untried` is the result of `confirmation.untried` before the change.
     """
     for mark in document.record.marks[:]:
         fields = fields_of(mark)
@@ -195,12 +199,15 @@ def take_over(
 
 
 def take_over_unfetched(document: Marked, paths: Collection[Path]) -> None:
-    """As `take_over`, from the rollouts whose values the device has not got, and so cannot acknowledge."""
+    """Takes fields over from the rollouts that the device has not fetched, and so cannot acknowledge."""
     document.must_be_stored |= _lose(unfetched(document.record), paths)
 
 
 def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
-    """Takes the fields from these rollouts, and those that lay below them. Returns whether any had one."""
+    """Takes these fields away from the rollouts, including earlier rollouts that they had overridden.
+
+    Returns whether any mark changed.
+    """
     lost, has_changed = list(paths), False
     for mark in reversed(marks):
         fields = fields_of(mark)
@@ -214,7 +221,7 @@ def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
 
 
 def assign(values: Json, path: Path, value: Any) -> None:
-    """Sets a field, and makes the objects above it. None deletes it, and makes none."""
+    """Sets a field, creating its parent objects. A value of None deletes it and creates nothing."""
     for name in path[:-1]:
         if type(values.get(name)) is not dict:
             if value is None:
@@ -228,7 +235,7 @@ def assign(values: Json, path: Path, value: Any) -> None:
 
 
 def restore(values: Json, field: Field) -> None:
-    """Also removes the objects that were made for the field, unless they have others now."""
+    """Restores a field's predecessor, and removes the objects created for it if they are now empty."""
     path = field.path
     while len(path) > field.depth:
         assign(values, path, None)
@@ -246,7 +253,7 @@ def values_of(section: DeviceRecord.Section) -> Json:
 
 
 def delta(record: DeviceRecord) -> Json:
-    """As `patches.delta`, with the report of `trusted_report`."""
+    """Returns the delta between `desired` and the report, ignoring reported fields that are in doubt."""
     return patches.delta(values_of(record.desired), trusted_report(record))
 
 
@@ -255,7 +262,7 @@ def doubted(record: DeviceRecord) -> list[Path]:
 
 
 def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
-    """Without the fields that a mark doubts, and these.
+    """Returns the reported values without the fields that a mark doubts or that are in `more`.
 
     The device may have applied a rollout's value without reporting it, and must then learn the next one, even
     if its old report agrees with that.
@@ -267,13 +274,13 @@ def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
-    """Those of the rollouts that wait for the device to fetch its settings."""
+    """Returns the marks of the rollouts that are waiting for the device to fetch its settings."""
     marks = record.marks[:]
     return [each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))]
 
 
 def fetched_values(record: DeviceRecord) -> Json:
-    """`desired` without the rollouts that wait for the device to fetch its settings."""
+    """Returns `desired` without the values of rollouts that the device has not fetched yet."""
     desired = values_of(record.desired)
     for mark in reversed(unfetched(record)):
         for field in fields_of(mark):
@@ -283,7 +290,7 @@ def fetched_values(record: DeviceRecord) -> Json:
 
 
 def sent_ms(mark: Mark) -> int:
-    """When the device fetched the values, or when they were taken back."""
+    """Returns when the device fetched the values, or when they were taken back."""
     return mark.restored_ms if mark.withdrawn else mark.fetched_ms
 
 
@@ -292,12 +299,12 @@ def sent_paths(mark: Mark) -> list[Path]:
 
 
 def may_have_missed(mark: Mark) -> bool:
-    """Whether a bridge has sent the values unasked, and nothing shows that they have arrived."""
+    """Returns whether a bridge has pushed the values unrequested, and nothing shows that they arrived."""
     return mark.trial.unasked and not (mark.answered or mark.trial.grave or mark.withdrawn)
 
 
 def may_be_queued(record: DeviceRecord, path: Path) -> bool:
-    """Whether a rollout's value for this field may still wait at a broker for the device to wake up."""
+    """Returns whether a rollout's value for this field may be queued at a broker for a sleeping device."""
     noted = record.connection
     for mark in filter(may_have_missed, record.marks[:]):
         is_awake = noted.connected and noted.run == mark.trial.run and not noted.was_brief
@@ -307,14 +314,14 @@ def may_be_queued(record: DeviceRecord, path: Path) -> bool:
 
 
 def is_down(mark: Mark) -> bool:
-    """Whether the device was lost before it had passed, and sleep does not explain that."""
+    """Returns whether the device went away before passing its trial, and sleep does not explain it."""
     return mark.trial.away and mark.trial.grave
 
 
 def note_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
     """Records that the device gets its settings. Returns whether that requires a write.
 
-    unasked_by: the run of a bridge that sends them unasked.
+    If a bridge pushes the settings without a request, `unasked_by` is the run of that bridge.
     """
     record, waiting = document.record, unfetched(document.record)
     age_ms = document.now_ms - record.created_ms
@@ -327,7 +334,7 @@ def note_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
 
 
 def _note_receipt(record: DeviceRecord, age_ms: int) -> bool:
-    """Starts the deadline of what the device may have missed. Returns whether there was any."""
+    """Starts the deadline for values that the device may have missed. Returns whether there were any."""
     missed = [mark.trial for mark in record.marks[:] if may_have_missed(mark)]
     for trial in missed:
         trial.unasked, trial.received_ms = False, max(trial.received_ms, age_ms)
@@ -337,13 +344,14 @@ def _note_receipt(record: DeviceRecord, age_ms: int) -> bool:
 def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
     """Records a sync, or a report that has been applied. Returns whether that requires a write.
 
-    reported: the patch of that report. is_current: the device reports that it has applied all of `desired`.
+    `reported` is the report's patch. `is_current` means that the device reports having applied all of
+    `desired`.
     """
     record = document.record
     age_ms = document.now_ms - record.created_ms
     must_write = _note_receipt(record, age_ms)
     for mark in record.marks[:]:
-        if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # it spares most contacts the parsing
+        if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # most contacts can skip the parsing
             must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
@@ -357,14 +365,20 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
-    """Whether the device reports all fields of the rollout as desired. Deletions alone prove nothing."""
+    """Returns whether the device reports all the rollout's fields with their desired values.
+
+    Deletions alone prove nothing.
+    """
     desired, reported = values_of(record.desired), trusted_report(record)
     pairs = [(patches.at(desired, path), patches.at(reported, path)) for path in paths_of(mark)]
     return any(wanted is not None for wanted, _ in pairs) and all(patches.agrees(*pair) for pair in pairs)
 
 
 def _confirm(mark: Mark, report: Json | None, age_ms: int) -> bool:
-    """Drops one doubt of each field that a report names; None: all doubts. Returns whether it found any."""
+    """Clears one doubt for each field in the report, or all doubts if `report` is None.
+
+    Returns whether it cleared any.
+    """
     before = fields_of(mark)
     if report is None:
         after = [each for each in before if each.holder != Holder.UNCONFIRMED]

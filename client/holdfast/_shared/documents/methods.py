@@ -44,14 +44,17 @@ from holdfast.v1 import devices_pb2 as pb
 
 EVENTS_MAX: Final = 8
 NO_POINT: Final = "0.none"
-"""For a device without a point, while its settings are unknown. Its first settings then come in full."""
+"""The point for a device that has none, while its settings are unknown.
+
+It makes the first settings arrive in full.
+"""
 
 
 async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False) -> Document:
-    """Reads a document. It first stores what the answer will fix: the version of a copy, and a fetch.
+    """Reads a document, and first stores what the response commits to: a copy's version, or a fetch.
 
-    is_fetch: it is for the device itself. Its rollouts learn that before the device gets their values.
-    is_unasked: as `DevicesGetRequest.unasked`.
+    Set `is_fetch` if the read is for the device itself, so that its rollouts learn of the fetch before the
+    device gets their values. `is_unasked` corresponds to `DevicesGetRequest.unasked`.
     """
     run = await store.bridge_run() if is_unasked else None
     while True:
@@ -98,7 +101,7 @@ async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb
 
 
 def _as_stored(store: Store, document: Document, stored: bytes) -> Document:
-    """The document after a write, which has given its new fields their revision."""
+    """Returns the document as it reads after a write, which assigned a revision to its new fields."""
     value = ending_with(stored, document.key_revision)
     return Document(document.device, value, document.key_revision, store.now_ms, store.home)
 
@@ -123,7 +126,7 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
 
 
 def _changes(store: Store, document: Document, section: str, since: str) -> dict[str, Any]:
-    """As `Document.changes`, but the caller keeps its copy and its point if the section is unknown."""
+    """Returns a section's changes, but lets the caller keep its copy and point if it is unknown."""
     if document.is_unknown(section) and store.has_tombstones:
         return {"point": since} if since else {"point": NO_POINT, "patch": "{}"}
     return document.changes(section, since)
@@ -149,8 +152,8 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
         document = (await _Sync(request).run(store)).document
     except HoldfastError as problem:
         if problem.reason in FULL:
-            # A device that is given a time waits and repeats its report, and so gets no settings for as long
-            # as there is no room. Without a time, it syncs without the report.
+            # A device that receives a retry delay waits and repeats its report, so it gets no settings for as
+            # long as there is no capacity. Without a delay, it syncs without the report.
             problem.retry_after_ms = 0
         raise
     document.withhold_unfetched()
@@ -160,7 +163,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
 
 
 async def _complete(store: Store, request: pb.DevicesImportRequest, document: Document) -> bool:
-    """Records that a partial document has all settings. False: another write came first."""
+    """Records that a partial document has all settings. Returns False if another write came first."""
     document.make_known()
     document.note_intents(["/desired"] if request.overwrite else [])
     return request.dry_run or bool(await write_document(store, document))
@@ -209,7 +212,10 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
 async def missed(
     store: Store, request: pb.DevicesWatchRequest, *, for_device: bool = True
 ) -> pb.DevicesWatchResponse:
-    """One response of a watch. for_device: the caller may be the device, or its gateway."""
+    """Returns a watch response with the changes since the request's point.
+
+    Set `for_device` if the caller may be the device or its gateway.
+    """
     section = request.section or "desired"
     document = await _look(store, request.device, is_fetch=for_device and section == "desired")
     changes = _changes(store, document, section, request.since)
@@ -251,7 +257,7 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
 
 
 async def _remove(store: Store, document: Document) -> bool:
-    """Deletes the document and its row of write-behind. False: the condition on its key's revision failed."""
+    """Deletes the document and its write-behind row. Returns False if the key has changed meanwhile."""
     if document.key_revision and document.version:
         await keep_version(store, document)
     removal = cache.Delete(

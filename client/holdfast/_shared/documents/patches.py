@@ -28,7 +28,7 @@ Path = tuple[str, ...]
 _SCALARS: Final = frozenset((str, int, float, bool))
 _PLAIN: Final = _SCALARS - {float}
 PLAIN_CHARACTERS_MAX: Final = 300
-"""No integer in such a text has more than INTEGER_BITS_MAX."""
+"""The longest text for the fast path. No integer in such a text can exceed `INTEGER_BITS_MAX`."""
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 # JSONEncoder.encode builds this again for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
@@ -37,12 +37,12 @@ _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
 
 
 def dumps(value: object) -> str:
-    """Compact JSON, in which characters beyond ASCII are not escaped."""
+    """Encodes a value as compact JSON, without escaping non-ASCII characters."""
     return "".join(_encode(value, 0))
 
 
 def loads(text: str) -> Any:
-    """Reads what `dumps` wrote. Raises ValueError."""
+    """Decodes JSON that `dumps` produced. Raises ValueError if it is malformed."""
     import msgspec  # help pages import this module, and must stay quick
 
     try:
@@ -52,25 +52,25 @@ def loads(text: str) -> Any:
 
 
 def pointer(path: Iterable[object]) -> str:
-    """The JSON Pointer of a path."""
+    """Converts a path to a JSON Pointer."""
     text = ""
-    for name in path:  # faster than `join`; an import or export asks for each field
+    for name in path:  # faster than `join`; imports and exports call this for every field
         text += "/" + str(name).replace("~", "~0").replace("/", "~1")
     return text
 
 
 def path_of(text: str) -> Path:
-    """The reverse of `pointer`."""
+    """Converts a JSON Pointer to a path."""
     return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split("/")[1:])
 
 
 def printable(text: str) -> str:
-    """The text with its unprintable characters escaped."""
+    """Returns the text with its unprintable characters escaped."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
 def where(path: Iterable[object]) -> str:
-    """For errors: a path that begins with its section, such as desired/net/mtu."""
+    """Formats a path that begins with its section for an error message, as in desired/net/mtu."""
     data = printable(pointer(path)[1:]).encode()
     return data[:200].decode(errors="ignore") + "..." * (len(data) > 200)
 
@@ -184,7 +184,7 @@ def patch_of(text: str, section: str) -> Json:
     patch = parsed(within_size(text, section), section)
     may_be_long = 4 * len(text) > PATH_BYTES_MAX
     if not may_be_long and section != "labels":
-        return patch  # it has no room for too many fields either
+        return patch  # such a short text cannot have too many fields either
     found = fields(patch)
     check_count(len(found), section)
     for path, value in found.items():
@@ -199,7 +199,7 @@ def patch_of(text: str, section: str) -> Json:
 
 
 def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
-    """The leaves of a document by path, in order. An empty object is a leaf."""
+    """Returns the leaves of a document by path, in order. An empty object is a leaf."""
     found: dict[Path, Any] = {}
     for name, value in document.items():
         if type(value) is dict and value:
@@ -210,7 +210,7 @@ def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
 
 
 def merged(document: object, patch: Json) -> Json:
-    """The document after the patch. Neither argument is changed."""
+    """Returns the document with the patch applied. Neither argument is changed."""
     result = dict(document) if isinstance(document, (dict, Mapping)) else {}
     for name, value in patch.items():
         if value is None:
@@ -233,7 +233,7 @@ def is_identical(one: Any, other: Any) -> bool:
 
 
 def difference(before: Json, after: Json) -> Json:
-    """The patch that makes one document into the other."""
+    """Returns the patch that turns `before` into `after`."""
     found: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
         old = before.get(name)
@@ -246,14 +246,14 @@ def difference(before: Json, after: Json) -> Json:
 
 
 def at(document: Any, path: Path) -> Any:
-    """The value at a path; None if there is none."""
+    """Returns the value at a path, or None if there is none."""
     for name in path:
         document = document.get(name) if type(document) is dict else None
     return document
 
 
 def replacing(before: Json, patch: Json, path: Path) -> Json:
-    """The patch, changed so that its object at the path replaces that of the document."""
+    """Returns the patch with deletions added, so that its object at `path` replaces the old one."""
     name, old = path[0], before.get(path[0])
     if type(old) is not dict or type(patch[name]) is not dict:
         return patch
@@ -272,7 +272,10 @@ def _with_deletions(old: Any, given: Any) -> Any:
 
 
 def delta_text(desired: str, reported: str) -> str:
-    """As `delta`, for stored sections. It parses nothing if the device has reported all or nothing."""
+    """Returns the delta of two stored sections as JSON.
+
+    It parses nothing if the device has reported everything or nothing.
+    """
     if desired in ("", reported):
         return "{}"
     if not reported and "{}" not in desired:  # an empty object need not be reported
@@ -281,7 +284,7 @@ def delta_text(desired: str, reported: str) -> str:
 
 
 def delta(desired: Json, reported: Json) -> Json:
-    """The desired fields that are not reported with the same value."""
+    """Returns the desired fields that are not reported with the same value."""
     found: Json = {}
     for name, wanted in desired.items():
         actual = reported.get(name)
@@ -298,7 +301,10 @@ def delta(desired: Json, reported: Json) -> Json:
 
 
 def agrees(wanted: Any, actual: Any) -> bool:
-    """Whether a device that reports `actual` has the desired value. None: it reports nothing there."""
+    """Returns whether a device that reports `actual` has the desired value.
+
+    `actual` is None if the device reports nothing for the field.
+    """
     kind = type(wanted)
     if kind is dict and (actual is None or type(actual) is dict):
         return not delta(wanted, actual or {})
@@ -314,7 +320,10 @@ def agrees(wanted: Any, actual: Any) -> bool:
 
 
 def _is_same(wanted: Any, actual: Any) -> bool:
-    """For an array and all within it. It is one value, so the device may have nothing more there."""
+    """Returns whether an array, or a value inside one, agrees with the report.
+
+    An array counts as a single value, so the device may not report anything extra inside it.
+    """
     if wanted in ([], {}) and actual in ([], {}):
         return True  # Lua and PHP have one empty table for both
     if type(wanted) is list:
@@ -332,9 +341,10 @@ def _composed(text: str) -> str:
 
 
 def _is_rounded(wanted: float, actual: float) -> bool:
-    """Whether `actual` is what a device prints that has `wanted`, such as 21.299999 for 21.3 in 32 bits.
+    """Returns whether `actual` is how a device prints `wanted`, such as 21.299999 for a 32-bit 21.3.
 
-    A tolerance would hide small changes of a setting. So would whole numbers, and those with few digits.
+    A tolerance would hide small changes to a setting, and so would accepting whole numbers or numbers with
+    few digits.
     """
     if float(f"{wanted:.15g}") == actual:  # cJSON prints no more of a double
         return True

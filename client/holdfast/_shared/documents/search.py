@@ -27,9 +27,9 @@ from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
 BY_MAX: Final = 4
 GROUPS_MAX: Final = 1000
 VALUE_BYTES_MAX: Final = 256
-"""Of a value that names a group, or occurs in a doubt."""
+"""The maximum size of a value that names a group or appears in a doubt."""
 WORK_MAX: Final = 512 << 10
-"""Of a page, in bytes of JSON that could be parsed in the same time: about 4 ms."""
+"""The work limit for a page, about 4 ms, measured in bytes of JSON parsed in the same time."""
 KEY_WORK: Final = 400
 DELTA_WEIGHT: Final = 3
 
@@ -43,7 +43,7 @@ def _plain(value: Any) -> Any:
 
 
 def _group_text(value: Any) -> str:
-    """JSON that is the same for equal values, such as 1 and 1.0. Empty: it is too long."""
+    """Returns JSON that is identical for equal values, such as 1 and 1.0, or "" if it is too long."""
     found = encode_basestring(value) if type(value) is str else patches.dumps(value)
     if len(found) > VALUE_BYTES_MAX or (not found.isascii() and len(found.encode()) > VALUE_BYTES_MAX):
         return ""
@@ -66,7 +66,7 @@ class Tally:
         self._doubted[about, kind] += 1
 
     def add(self, other: pb.DevicesCountResponse) -> None:
-        """Raises INVALID if there are too many groups."""
+        """Adds the counts and doubts of another page. Raises INVALID if there are too many groups."""
         self.total += other.total
         for group in other.groups:
             self.groups[tuple(group.values[:])] += group.count
@@ -92,12 +92,12 @@ class Tally:
 
 
 class Found(NamedTuple):
-    """What a search has found in a page.
+    """The result of searching one page.
 
     Attributes:
-        matches: the indexes of the items; none if the search only counts.
-        examined: how many items, from the first on.
-        work: as WORK_MAX.
+        matches: The indexes of the matching items. It is empty if the search only counts.
+        examined: The number of items examined, starting from the first.
+        work: The work done, in the unit of `WORK_MAX`.
     """
 
     matches: list[int]
@@ -107,14 +107,14 @@ class Found(NamedTuple):
 
 
 class Search:
-    """A checked `DeviceSearch`.
+    """A validated `DeviceSearch`.
 
     Attributes:
-        reads_connections: its result depends on `DeviceSearch.run`.
+        reads_connections: Whether the result depends on `DeviceSearch.run`.
     """
 
     def __init__(self, message: DeviceSearch | bytes) -> None:
-        """Raises INVALID."""
+        """Parses and validates the search. Raises INVALID if it is malformed."""
         try:
             message = DeviceSearch.FromString(message) if isinstance(message, bytes) else message
         except DecodeError:
@@ -131,9 +131,13 @@ class Search:
         self._weight = max(1, len(paths) // 2) + DELTA_WEIGHT * deltas
 
     def run(self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0) -> Found:
-        """Examines items, which begin with key and value. Those that are no documents are skipped.
+        """Searches a page of items, skipping any that are not documents.
 
-        limit: it stops after so many matches; 0: it only counts. key_offset: bytes that precede the name.
+        Args:
+            items: Tuples that begin with a key and a value.
+            now_ms: The current time.
+            limit: The number of matches after which to stop, or 0 to only count them.
+            key_offset: The number of bytes in each key before the device's name.
         """
         tally, matches, groups, size, examined = Tally(), list[int](), [], 0, 0
         size_max, is_open, parse = WORK_MAX // self._weight, self.selection.is_open, DeviceRecord.FromString

@@ -21,9 +21,9 @@ from holdfast._shared.documents.patches import Json, Path, is_identical
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 UNCONFIRMED_MAX: Final = 1000
-"""Updates of `desired` that a device may miss and still get a patch. Each takes 1 to 4 bytes."""
+"""How many updates of `desired` a device may miss and still get a patch. Each takes 1 to 4 bytes."""
 TRAIL_MIN: Final = 8
-"""Revisions that are kept for watchers, in all sections."""
+"""How many revisions every section keeps for watchers."""
 TRAIL_MAX: Final = {"desired": UNCONFIRMED_MAX, "reported": TRAIL_MIN, "labels": TRAIL_MIN}
 DELETED_BYTES_MAX: Final = 16 << 10
 PENDING: Final = 1 << 64
@@ -31,14 +31,14 @@ PENDING: Final = 1 << 64
 
 
 class Stamp(NamedTuple):
-    """When a field got its value. time_ms: since 1970."""
+    """The revision and the time, in ms since 1970, at which a field got its value."""
 
     revision: int
     time_ms: int
 
 
 Tree = dict[str, Any]
-"""Has the shape of a section's values. In place of each field is the index of its stamp."""
+"""A dict shaped like a section's values, with the index of its stamp in place of each field."""
 
 
 def _tree(values: Json, indexes: Iterator[int]) -> Tree:
@@ -59,7 +59,7 @@ def _indexes(tree: Tree) -> list[int]:
 
 
 def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
-    """The fields whose stamp has this index or a higher one."""
+    """Returns the fields whose stamp index is at least `first`."""
     found: Json = {}
     for name, each in tree.items():
         if type(each) is dict:
@@ -71,7 +71,10 @@ def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
 
 
 def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, replace: bool) -> Tree:
-    """The tree after a patch, in which the changed fields have `index`. Visits only what the patch names."""
+    """Returns the tree after a patch, with `index` for changed fields.
+
+    It visits only the fields that the patch names.
+    """
     result = {} if replace else tree.copy()
     for name, given in patch.items():
         old, new, each = before.get(name), after.get(name), tree.get(name)
@@ -87,7 +90,7 @@ def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, r
 
 
 def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
-    """The paths that are no longer fields, in order."""
+    """Returns the paths that are no longer fields, in order."""
     found: list[Path] = []
     for name, old in before.items():
         if (new := after.get(name)) is old:
@@ -102,7 +105,10 @@ def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
 def store_stamps(
     stored: DeviceRecord.Section, used: list[int], revisions: list[int], times_ms: list[int]
 ) -> None:
-    """Writes the stamps that are used, and the last one. used: an index of the two lists for each field."""
+    """Stores the stamps that are in use, and the last one.
+
+    `used` holds each field's index into `revisions` and `times_ms`.
+    """
     kept = {*used, len(revisions) - 1}
     if len(kept) < len(revisions):
         order, places = sorted(kept), [0] * len(revisions)
@@ -122,7 +128,7 @@ class Section:
     def __init__(self, name: str, stored: DeviceRecord.Section, created_ms: int) -> None:
         self._name, self._stored, self._created_ms = name, stored, created_ms
         self.values: Json = patches.loads(stored.json or "{}")
-        # Slices, because protobuf's lists are slow to iterate.
+        # Slicing is faster than iterating over protobuf's lists.
         self._revisions, self._times_ms, used = stored.revisions[:], stored.times_ms[:], stored.stamps[:]
         if len(self._revisions) != len(self._times_ms) or (used and max(used) >= len(self._revisions)):
             raise ValueError("a stamp is missing")
@@ -132,18 +138,18 @@ class Section:
         self._trail = list(accumulate(stored.trail[:], operator.sub))  # newest first
 
     def stamps(self) -> dict[Path, Stamp]:
-        """Of each field, in order."""
+        """Returns the stamp of each field, in order."""
         return {
             path: Stamp(self._revisions[index], self._created_ms + self._times_ms[index])
             for path, index in patches.fields(self._tree).items()
         }
 
     def deletions(self) -> dict[Path, int]:
-        """The revisions of the recently deleted fields that are still missing."""
+        """Returns the revisions of the recently deleted fields that are still missing."""
         return {path: self._revisions[at] for path, at in self._deleted.items() if self._missing_part(path)}
 
     def changes_since(self, revision: int) -> Json | None:
-        """The patch from an earlier revision to this one. None: that revision is not known."""
+        """Returns the patch from an earlier revision to the current one, or None if it is unknown."""
         if revision not in self._trail:
             return None
         first = bisect_right(self._revisions, revision)
@@ -154,9 +160,11 @@ class Section:
         return patch
 
     def overlay_since(self, revision: int, unsent: Collection[int]) -> Json:
-        """As `changes_since`, for a device with further settings. An unknown revision gets all that is known.
+        """Returns the patch since a revision, for a device that has settings beyond this document.
 
-        unsent: revisions whose next change deleted only values that the device never got. It keeps its own.
+        For an unknown revision, the patch has everything that is known. `unsent` lists revisions whose next
+        change deleted only values that the device never got. Those deletions are skipped, so the device keeps
+        its own values.
         """
         first = bisect_right(self._revisions, revision) if revision in self._trail else 0
         steps = pairwise([*self._revisions[-1:], *self._trail])
@@ -168,7 +176,7 @@ class Section:
         return patch
 
     def _missing_part(self, path: Path) -> Path:
-        """The path up to its first name that is missing. Empty: a newer value has replaced it."""
+        """Returns the path up to its first missing name, or () if a newer value has replaced it."""
         value = self.values
         for depth, name in enumerate(path, 1):
             if name not in value:
@@ -187,10 +195,10 @@ class Section:
         again: Collection[Path] = (),
         times_ms: Mapping[Path, int] | None = None,
     ) -> bool:
-        """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit.
+        """Applies a patch, and returns whether anything changed.
 
-        again: fields and deletions of the patch that count as changes in any case.
-        times_ms: for the changed fields at or below these paths, in place of `now_ms`.
+        The fields and deletions in `again` always count as changes. `times_ms` overrides `now_ms` for the
+        changed fields at or below its paths. Raises INVALID if the result exceeds a limit.
         """
         values = patches.merged({} if replace else self.values, patch)
         index = len(self._revisions)
@@ -221,7 +229,7 @@ class Section:
         return True
 
     def _backdate(self, tree: Tree, index: int, times_ms: Mapping[Path, int], now_ms: int) -> None:
-        """Adds a stamp for each time, for the fields that have `index`. Fields without a time keep that."""
+        """Gives the fields stamped `index` a new stamp with their time from `times_ms`, if they have one."""
         indexes = {now_ms: index}
         for path in [path for path, each in patches.fields(tree).items() if each == index]:
             above = (path[:depth] for depth in range(len(path), -1, -1))
@@ -236,7 +244,7 @@ class Section:
             self._store(_indexes(self._tree), max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
     def _store(self, used: list[int], trail_max: int) -> None:
-        """Writes all but the values. used: the stamp of each field."""
+        """Stores everything except the values. `used` holds the stamp index of each field."""
         stored, revisions, trail = self._stored, self._revisions, self._trail[:trail_max]
         if self._deleted:
             floor = self._forgotten_at()
@@ -251,7 +259,7 @@ class Section:
         stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
 
     def _forgotten_at(self) -> int:
-        """The revision of the newest deletion that there is no room for; 0: all fit."""
+        """Returns the revision of the newest deletion that no longer fits, or 0 if all of them fit."""
         room = DELETED_BYTES_MAX
         for path, index in reversed(self._deleted.items()):
             if (room := room - len(patches.dumps(path).encode())) < 0:

@@ -1,4 +1,4 @@
-"""Which devices a `DeviceSelection` means: for listings and counts, exports and rollouts."""
+"""Decides which devices a `DeviceSelection` matches, for listings, counts, exports and rollouts."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 CONDITIONS_MAX: Final = 16
 BYTES_MAX: Final = 128 << 10
 DAMAGE: Final = (ValueError, TypeError, AttributeError, StopIteration, RecursionError)
-"""What reading a damaged record raises."""
+"""The exceptions that reading a damaged record can raise."""
 
 Doubts = list[tuple[str, Doubt, Any]]
-"""Each has a condition or path, and the value that it has met."""
+"""A list of doubts, each with its condition or path, its kind, and the value that caused it."""
 
 _scan_value: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]  # typeshed lacks it
 
 
 def texts_of(given: object, name: str) -> list[str]:
-    """An argument that is one text or several."""
+    """Validates an argument that is one string or several, and returns it as a list."""
     if isinstance(given, bytes | Mapping) or not isinstance(given, Iterable):
         raise wrong_type(name, "a str or a list of them", given)
     return [text(each, name) for each in ([given] if isinstance(given, str) else given)]
@@ -40,7 +40,10 @@ def selection_of(
     differs: bool = False,
     silent_for: Any = 0,
 ) -> pb.DeviceSelection:
-    """The message for the arguments of `Devices.list`. silent_for: seconds or a timedelta. Raises INVALID."""
+    """Builds a selection from the arguments of `Devices.list`, or raises INVALID.
+
+    `silent_for` is a number of seconds or a timedelta.
+    """
     seconds = silent_for.total_seconds() if hasattr(silent_for, "total_seconds") else silent_for
     if not 0 <= real(seconds, "silent_for") < 1e10:
         raise invalid("silent_for", f"must be from 0 to 1e10 seconds, not {seconds}")
@@ -57,10 +60,11 @@ def selection_of(
 
 
 def reader_of(path: patches.Path, run: int = 0) -> Callable[[DeviceRecord], Any]:
-    """A function that gives the value at a path; None: there is none.
+    """Returns a function that reads the value at a path from a record, or None if there is none.
 
-    It mostly parses only that value. Stored JSON has no spaces, and quotes inside its strings are escaped.
-    So a name in quotes after `{` or `,` is that of a field, and is at the top if no inner object precedes it.
+    The function usually parses only that value. Stored JSON has no spaces, and quotes inside its strings are
+    escaped. A quoted name after `{` or `,` is therefore a field name, and it is at the top level if no inner
+    object precedes it.
     """
     root, names, inner = path[0], path[1:], path[2:]
     if root == "delta":
@@ -82,14 +86,14 @@ def reader_of(path: patches.Path, run: int = 0) -> Callable[[DeviceRecord], Any]
 
 
 class Selection:
-    """A checked selection.
+    """A validated selection.
 
     Attributes:
-        is_open: it has no condition but the prefix.
+        is_open: Whether it has no condition other than the prefix.
     """
 
     def __init__(self, message: pb.DeviceSelection, run: int | None = None) -> None:
-        """Raises INVALID. run: as `DeviceSearch.run`. None: it is for a rollout."""
+        """Validates the selection, or raises INVALID. `run` is `DeviceSearch.run`, or None for a rollout."""
         if (size := len(message.prefix.encode())) > DEVICE_BYTES_MAX:
             raise invalid("prefix", f"has {size} bytes, at most {DEVICE_BYTES_MAX} are allowed")
         if (count := len(message.where)) > CONDITIONS_MAX:
@@ -107,7 +111,7 @@ class Selection:
         self.is_open = not (self._labels or self._differs or self._silent_ms or self.conditions)
 
     def matches(self, document: Document) -> bool:
-        """Whether the selection has the device."""
+        """Returns whether the selection includes the device. A damaged document never matches."""
         try:
             return (
                 document.device.startswith(self._prefix) and self.judge(document.record, document.now_ms)[0]
@@ -116,7 +120,10 @@ class Selection:
             return False
 
     def judge(self, record: DeviceRecord, now_ms: int) -> tuple[bool, Doubts]:
-        """Whether all but the prefix holds, and the doubts that may have decided that. Raises DAMAGE."""
+        """Returns whether a record matches, ignoring the prefix, and the doubts that may have decided it.
+
+        Raises one of `DAMAGE` if the record is damaged.
+        """
         is_heard = self._silent_ms and record.HasField("heard_ms")
         if is_heard and record.created_ms + record.heard_ms > now_ms - self._silent_ms - HEARD_EVERY_MS:
             return False, []

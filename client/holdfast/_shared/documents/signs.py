@@ -1,11 +1,11 @@
-"""Notes in the marks of a document what speaks against its device: lost connections and restarts.
+"""Records a device's crash signals, lost connections and restarts, in the marks of its document.
 
-A trial is *offered* (`marks.may_have_missed`) until the device has received the values, and then *soaks*
-from `soak_start`. A lost connection makes it *away*, and the device's return starts the soak time over.
+A trial is *offered* (`marks.may_have_missed`) until the device has received the values, and then *soaks* from
+`soak_start`. A lost connection makes it *away*, and the device's return restarts the soak time.
 
 Invariants:
-- Only what happens between the sending of the values and the end of their soak time is noted.
-- A device that may only have gone to sleep never gets a *grave* sign, and only a grave one makes it bad.
+- Only events between the sending of the values and the end of their soak time are recorded.
+- A device that may only have gone to sleep never gets a *grave* signal, and only a grave signal makes it bad.
 
 See docs/design/rollouts.md.
 """
@@ -22,10 +22,10 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 
 BRIEF_MS: Final = 300_000
-"""A device that keeps its connection for less may be one that sleeps."""
+"""The length below which a connection counts as brief, and may belong to a device that sleeps."""
 LOOP_SIGNS: Final = 2
 UNWATCHED_MS: Final = 3_600_000
-"""So long after its soak time, a device that has restarted repeatedly is doubted if the bridge changes."""
+"""How long after its soak time a repeatedly restarting device is doubted if the bridge changes."""
 
 
 def soak_start(confirmations: Confirmations, mark: Mark) -> int:
@@ -33,14 +33,14 @@ def soak_start(confirmations: Confirmations, mark: Mark) -> int:
 
 
 def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
-    """Whether the device may be in a loop of restarts, and the bridge that has seen them is gone."""
+    """Returns whether the device may be in a restart loop, and the bridge that saw it is gone."""
     trial = mark.trial
     is_recent = age_ms < trial.calm_ms + trial.soak_ms + UNWATCHED_MS
     return len(trial.signs_ms) >= LOOP_SIGNS and trial.run != run and is_recent
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
-    """The fields after which the device has crashed or restarted, unless it has stayed up since."""
+    """Returns the fields after which the device crashed or restarted, unless it has stayed up since."""
     found = []
     age_ms = now_ms - record.created_ms
     for mark in record.marks[:]:
@@ -51,7 +51,7 @@ def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
 
 
 def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
-    """Returns whether the record has changed. run: of the bridge that has seen the event."""
+    """Records a connection event seen by the bridge's `run`. Returns whether the record changed."""
     before = record.SerializeToString()
     at_ms = now_ms - record.created_ms - event.ago_ms
     for mark in record.marks[:]:
@@ -97,7 +97,7 @@ def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: in
 
 
 def note_return(record: DeviceRecord, now_ms: int) -> bool:
-    """For a device that is heard, in case the bridge has not seen it come. Returns whether it was away."""
+    """Records a device's return in case the bridge missed it, and returns whether it was away."""
     away = [mark.trial for mark in record.marks[:] if mark.trial.away]
     for trial in away:
         trial.away = False

@@ -18,11 +18,14 @@ from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1.devices_pb2 import DeviceConnection, DeviceDocument
 
 SCHEMA_KEY: Final = b"\xffschema"
-"""Not UTF-8, so no device has this name."""
+"""The key of the namespace's schema. It is not valid UTF-8, so no device can have this name."""
 BRIDGE_KEY: Final = DELETED_PREFIX + b"\xffbridge"
-"""Exists while a bridge follows its broker's log: see connections.py. Programs already skip this prefix."""
+"""A key that exists while a bridge follows its broker's log (see connections.py).
+
+It uses this prefix because programs already skip it.
+"""
 DELETED_MS: Final = 48 * 3600_000
-"""As at AWS."""
+"""How long the version of a deleted document is kept, which is the same as at AWS."""
 FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
@@ -33,9 +36,9 @@ class Store(Protocol):
     """The cluster's time at the last answer."""
     home: Home
     age_ms: int
-    """How old the reads since the last write may be. 0: they are from the namespace's primary."""
+    """How stale the reads since the last write may be, or 0 if they came from the primary."""
     found_tombstone: bool
-    """The key of the last read is that of a deleted document."""
+    """Whether the last read found the tombstone of a deleted document."""
 
     @property
     def has_queues(self) -> bool:
@@ -66,22 +69,22 @@ class Store(Protocol):
         """The time from the start of the call to the last answer."""
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
-        """The value and revision of a key, linearizable. Revision 0: it does not exist."""
+        """Reads a key linearizably, and returns its value and its revision, which is 0 if it is missing."""
 
     async def ask(self, operation: cache.Operation) -> cache.Result:
         """Executes a write or a linearizable scan."""
 
     async def schema(self) -> str:
-        """The text at SCHEMA_KEY."""
+        """Returns the text stored at `SCHEMA_KEY`."""
 
     async def bridge_run(self) -> int:
-        """A recent result of `read_bridge_run`; 0 if there is none."""
+        """Returns a recent result of `read_bridge_run`, or 0 if there is none."""
 
     async def take_turn(self) -> None:
         """Lets other work run before a long computation."""
 
     def place_of(self, key: bytes) -> bytes:
-        """The `Scan.from` that begins with the key."""
+        """Returns the `Scan.from` value that starts a scan at this key."""
 
 
 async def read_document(store: Store, device: str) -> Document:
@@ -95,13 +98,13 @@ async def read_document(store: Store, device: str) -> Document:
 
 
 async def read_bridge_run(store: Store) -> int:
-    """The run whose notes about connections are valid; 0: none."""
+    """Returns the bridge run whose notes about connections are valid, or 0 if there is none."""
     value, _ = await store.read(BRIDGE_KEY)
     return 0 if store.age_ms else connections.run_in(value, store.home.number)
 
 
 async def shown(store: Store, document: Document, *, with_fields: bool) -> DeviceDocument:
-    """The document's message, with its connection."""
+    """Returns the document as a message, including the state of its connection."""
     message, record = document.message(with_fields=with_fields), document.record
     if record.HasField("connection"):
         run = record.connection.run and await store.bridge_run()
@@ -110,7 +113,7 @@ async def shown(store: Store, document: Document, *, with_fields: bool) -> Devic
 
 
 async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
-    """Reads a document, and stores it if `edit` asks for it. That is called again after a conflict."""
+    """Reads a document, applies `edit`, and stores it if that returns True. Retries after a conflict."""
     while True:
         document = await read_document(store, device)
         if not await edit(document) or await write_document(store, document):
@@ -118,7 +121,7 @@ async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable
 
 
 async def write_document(store: Store, document: Document) -> bytes:
-    """Writes the document. Returns the value that was sent; empty if another write came first."""
+    """Writes the document, and returns the value sent, or empty bytes if another write came first."""
     swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
     swap.value = value = document.encoded()
     swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
@@ -129,7 +132,7 @@ async def write_document(store: Store, document: Document) -> bytes:
 
 
 async def unless_changed(store: Store, document: Document, operation: cache.Operation) -> int:
-    """The revision of a conditional write; 0 if another write came first."""
+    """Executes a conditional write, and returns its revision, or 0 if another write came first."""
     operation.key = document.device.encode()
     try:
         return (await store.ask(operation)).revision
@@ -140,7 +143,10 @@ async def unless_changed(store: Store, document: Document, operation: cache.Oper
 
 
 async def keep_version(store: Store, document: Document) -> None:
-    """Call it before the document is deleted. A full namespace keeps none, as deleting must make room."""
+    """Saves the version of a document that is about to be deleted.
+
+    A full namespace saves nothing, because deleting must free space.
+    """
     if not (await store.read(DELETED_PREFIX))[1]:
         return
     put = cache.Put(value=b"%d" % document.version, ttl_ms=DELETED_MS)
@@ -152,13 +158,13 @@ async def keep_version(store: Store, document: Document) -> None:
 
 
 async def deleted_version(store: Store, device: str) -> int:
-    """What `keep_version` has stored; 0: nothing."""
+    """Returns the version that `keep_version` stored, or 0 if there is none."""
     value, _ = await store.read(DELETED_PREFIX + device.encode())
     return int(value[:10]) if value.isdigit() else 0
 
 
 async def read_or_begin(store: Store, device: str) -> Document:
-    """As `read_document`, for a call that creates a missing one. That counts on from a deleted one."""
+    """Reads a document for a call that may create it, continuing from a deleted document's version."""
     document = await read_document(store, device)
     if not document.key_revision and document.version:
         document.count_from(await deleted_version(store, device) + 1)

@@ -41,15 +41,17 @@ class StoredDocument:
     """A document as its key holds it.
 
     Attributes:
-        key_revision: the revision of its key; 0 if the document does not exist.
-        version: 0 below feature level 4.
-        is_sealed: it was written at this key. If not, only `Document` knows its version and revisions.
+        key_revision: The revision of its key, or 0 if the document does not exist.
+        version: The document's version, which is 0 below feature level 4.
+        is_sealed: Whether it was written at this key. If not, only `Document` knows its version and
+            revisions.
     """
 
     def __init__(self, device: str, value: bytes, key_revision: int, home: Home | None) -> None:
-        """Raises WRONG_TYPE if the key has another kind of value.
+        """Decodes a key's value. Raises WRONG_TYPE if the value is not a document.
 
-        home: from which it was read. None: it is taken for no copy, and its points mean nothing.
+        `home` is where the value was read. If it is None, the document is assumed not to be a copy, and its
+        points are meaningless.
         """
         self.device, self.key_revision, self._home = device, key_revision, home
         try:
@@ -107,7 +109,10 @@ class StoredDocument:
         return last if 0 < (last := revisions[-1]) < self.key_revision else self.key_revision
 
     def _point_at(self, name: str, revision: int) -> str:
-        """Returns a point. Its tag fits no other section, device or home, and no deleted document."""
+        """Returns the point for a section's revision.
+
+        Its tag matches no other section, device or home, and no deleted document.
+        """
         until = self._unsealed_until
         if self.version and self._home and self.key_revision and (not until or revision > until):
             origin = f"{self._home.number}/{self._created_ms} {name} {self.device}"

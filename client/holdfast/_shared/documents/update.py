@@ -1,4 +1,4 @@
-"""What Devices.Update does to a document, and what it answers."""
+"""Applies a Devices.Update to a document, and builds the response."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Update(writing.Write):
     """An update with patches or a row. Set `rules` to the namespace's schema, if `texts` has `desired`."""
 
     def __init__(self, request: pb.DevicesUpdateRequest) -> None:
-        """Raises INVALID."""
+        """Parses and validates the request. Raises INVALID if it is malformed."""
         self.request, self.rules = request, ""
         self._row = row = _checked_row(request) if request.HasField("row") else None
         self.texts, self._patches = {}, {}
@@ -71,7 +71,7 @@ class Update(writing.Write):
         return has_changed
 
     def response(self, draft: writing.Draft) -> pb.DevicesUpdateResponse:
-        """Returns all but `current`, for the latest draft."""
+        """Returns the response for the latest draft, without its `current` field."""
         if draft.earlier is None:
             response = self._response
         else:

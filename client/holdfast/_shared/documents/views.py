@@ -16,18 +16,21 @@ VALUES: Final = pb.DevicesGetRequest.VIEW_VALUES
 
 
 def check(view: int) -> None:
-    """Raises INVALID for a view that this release does not know."""
+    """Checks that this release knows the view, and raises INVALID otherwise."""
     if view not in (EVERYTHING, DESIRED, VALUES):
         raise invalid("view", f"must be VIEW_DESIRED, VIEW_VALUES or absent, not {view}")
 
 
 def needs_bridge_run(document: Document, view: int) -> bool:
-    """Whether the response depends on which MQTT bridge is running."""
+    """Returns whether the response depends on which MQTT bridge is running."""
     return view == EVERYTHING and document.record.connection.run != 0
 
 
 def copied(document: StoredDocument, view: int) -> pb.DevicesGetResponse | None:
-    """Returns the response if it only copies what is stored. Otherwise call `response`. Raises WRONG_TYPE."""
+    """Returns the response if it can be copied from the stored record, or else None.
+
+    After None, call `response`. Raises WRONG_TYPE if the document is damaged.
+    """
     found = pb.DevicesGetResponse()
     if not document.key_revision:
         return found
@@ -41,7 +44,10 @@ def copied(document: StoredDocument, view: int) -> pb.DevicesGetResponse | None:
 
 
 def response(document: Document, view: int, bridge_run: int | None = 0) -> pb.DevicesGetResponse:
-    """bridge_run: as `Store.bridge_run`; None leaves out the connection. Raises WRONG_TYPE."""
+    """Builds the response to a Get for the given view. Raises WRONG_TYPE if the document is damaged.
+
+    `bridge_run` is the result of `Store.bridge_run`, or None to leave out the connection.
+    """
     found = pb.DevicesGetResponse()
     if not document.key_revision:
         return found

@@ -24,10 +24,10 @@ class Draft:
     """A document with the changes of a request.
 
     Attributes:
-        unchanged_revision: to answer with, unless `has_changed`.
-        earlier: the receipt of an earlier attempt.
-        must_write: the request fails if the cluster has no room for the document.
-        stored: the value, once it has been written.
+        unchanged_revision: The revision for the response if nothing has changed.
+        earlier: The receipt of an earlier attempt.
+        must_write: Whether the request fails if the cluster has no capacity for the document.
+        stored: The value, once it has been written.
     """
 
     document: Document
@@ -48,10 +48,11 @@ class Write(ABC):
     """An Update or a Sync.
 
     Attributes:
-        request: names the device, and describes its retries.
-        texts: the patch of each section that the request is about; may be empty for Sync.
-        content: distinguishes the request from another with its id. Empty: it needs no receipt.
-        since: a point that the device has applied.
+        request: The request message, which names the device and describes its retries.
+        texts: The patch for each section that the request concerns. A Sync's patch may be empty.
+        content: Text that distinguishes the request from another with the same id. It is empty if the request
+            needs no receipt.
+        since: A point that the device has applied.
     """
 
     request: Any
@@ -61,7 +62,7 @@ class Write(ABC):
 
     @abstractmethod
     def change(self, document: Document) -> bool:
-        """Returns whether anything has changed. It is called again after a conflict."""
+        """Changes the document, and returns whether anything changed. It runs again after a conflict."""
 
     async def run(self, store: Store) -> Draft:
         """Reads the document, changes it and writes it, until no other write comes between."""
@@ -81,7 +82,7 @@ class Write(ABC):
                 return draft
 
     def draft(self, document: Document, elapsed_ms: int = 0, *, is_primary: bool = True) -> Draft:
-        """Applies the request to the document. elapsed_ms: since the request arrived."""
+        """Applies the request to the document. `elapsed_ms` is the time since the request arrived."""
         request, texts = self.request, self.texts
         sequence, waited_ms = request.sequence, request.waited_ms
         receipt, is_new = None, not document.key_revision

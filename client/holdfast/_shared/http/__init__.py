@@ -1,1 +1,1 @@
-"""The one server of HTTP/1.1, for nodes and workers (decision 11). The SDK does not import it."""
+"""The HTTP/1.1 server that nodes and workers share (decision 11). The SDK does not import it."""

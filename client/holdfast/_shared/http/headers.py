@@ -1,4 +1,4 @@
-"""The headers of every response on every port. They keep the pages of other sites from using it."""
+"""Security headers for every response on every port, which keep other sites from using it."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ SAFE_HEADERS: Final = {
 
 
 def with_defaults(status: int, headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Adds those that the response does not set itself. Names are in lower case."""
+    """Adds the default headers that the response does not set itself. Names must be in lower case."""
     challenge = {"www-authenticate": "Bearer"} if status == 401 else {}
     return list((SAFE_HEADERS | challenge | dict(headers)).items())

@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple
 import h11
 
 BLANKS_MAX: Final = 64
-"""In a row, in a head. Line ends count too, because h11 joins folded lines."""
+"""The longest run of whitespace in a request head. Line ends count too, because h11 joins folded lines."""
 CHUNK_LINE_BYTES_MAX: Final = 1024
-"""Of the line before a chunk, and of the trailers. Up to twice as much may pass."""
+"""The size limit for the line before a chunk, and for trailers. Up to twice as much may pass."""
 
 _TOO_MANY_BLANKS: Final = re.compile(rb"\s{%d}" % (BLANKS_MAX + 1))
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
@@ -30,7 +30,10 @@ _URL: Final = re.compile(rb"https?://([^/?]*)/?(.*)", re.IGNORECASE)
 
 
 class Head(NamedTuple):
-    """Of a request. fields: with lower-case names; `host` is empty if the client has sent none."""
+    """The request line and headers.
+
+    Header names are in lower case, and `host` is empty if the client sent none.
+    """
 
     method: bytes
     target: bytes
@@ -45,7 +48,7 @@ class Body(NamedTuple):
 
 
 class BadRequestError(Exception):
-    """Nothing more can be read. The owner answers with `status`, and closes the connection."""
+    """The request cannot be parsed. The owner responds with `status` and closes the connection."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -53,12 +56,14 @@ class BadRequestError(Exception):
 
 
 class Http1:
-    """See the module docstring.
+    """Parses the requests and encodes the responses of one HTTP/1.x connection.
 
     Attributes:
-        unread: what has been received and not parsed yet. The owner adds to it.
-        is_last: the connection ends after the present response. The owner sets it if it cannot continue.
-        is_leaving: set by the owner. The next response that can still announce it is the last.
+        unread: The bytes received but not yet parsed. The owner appends to it.
+        is_last: Whether the connection ends after the current response. The owner sets it if it cannot
+            continue.
+        is_leaving: The owner sets this to end the connection with the next response that can still announce
+            it.
     """
 
     def __init__(self, write: Callable[[bytes], object], head_bytes_max: int) -> None:
@@ -69,7 +74,7 @@ class Http1:
         self.start_next()
 
     def start_next(self) -> None:
-        """Forgets the present request."""
+        """Resets the parser for the next request."""
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=CHUNK_LINE_BYTES_MAX)
         self._is_old = self._is_head = self._is_chunked = False
         self._is_incomplete = True
@@ -77,7 +82,7 @@ class Http1:
     # ---- requests ----
 
     def read_head(self) -> Head | None:
-        """None: it is not complete yet. Raises BadRequestError."""
+        """Parses the request's head, or returns None if it is incomplete. Raises BadRequestError."""
         if self.unread.startswith((b"\r", b"\n")):
             self.unread = self.unread.lstrip(b"\r\n")
         end = _END_OF_HEAD.search(self.unread)
@@ -114,7 +119,7 @@ class Http1:
         self.is_last |= b"close" in wishes or (self._is_old and b"keep-alive" not in wishes)
 
     def read_body(self) -> Body | None:
-        """None: no further part has come yet. Raises BadRequestError."""
+        """Returns the next part of the body, or None if none has arrived. Raises BadRequestError."""
         event = self._next_event()
         while event is h11.NEED_DATA and self.unread:
             size = CHUNK_LINE_BYTES_MAX if self._is_chunked else len(self.unread)
@@ -141,7 +146,10 @@ class Http1:
     # ---- responses ----
 
     def send_head(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
-        """Adds the date. Without Content-Length, the body is sent in chunks, or ends with the connection."""
+        """Sends the status line and headers, adding the date.
+
+        Without Content-Length, the body is sent in chunks, or ends when the connection closes.
+        """
         fields = {_spelled(name): value for name, value in headers} | {"Date": formatdate(usegmt=True)}
         ends_by_closing = self._is_old and "Content-Length" not in fields
         self.is_last |= self.is_leaving or self._is_incomplete or ends_by_closing
@@ -156,7 +164,7 @@ class Http1:
         self._write(head)
 
     def send_body(self, data: bytes, *, is_last: bool) -> None:
-        """For HEAD, the data is dropped."""
+        """Sends a part of the response body. For a HEAD request, the data is dropped."""
         if data and not self._is_head:
             self._send(h11.Data(data))
         if is_last:
@@ -168,5 +176,5 @@ class Http1:
 
 
 def _spelled(name: str) -> str:
-    """The usual spelling of a header's name. Some clients compare it with its case."""
+    """Returns a header name in its usual capitalization, because some clients are case-sensitive."""
     return "ETag" if name == "etag" else name.title()

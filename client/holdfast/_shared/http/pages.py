@@ -1,7 +1,7 @@
-"""Serves probes and metrics: GET and HEAD, each answered directly on the owner's event loop.
+"""Serves probes and metrics over GET and HEAD, directly on the owner's event loop.
 
-So a blocked loop fails its probes. Above a number of connections the oldest one is closed, so idle clients
-cannot keep a probe out.
+A blocked loop therefore fails its probes. At the connection limit the oldest connection is closed, so idle
+clients cannot keep a probe out.
 """
 
 from __future__ import annotations
@@ -20,14 +20,20 @@ from holdfast._shared.http.http1 import BadRequestError, Head, Http1
 log = logging.getLogger(__name__)
 
 INPUT_BYTES_MAX: Final = 64 * 1024
-"""For the head of a request, and again for its body."""
+"""The size limit for a request's head, and separately for its body."""
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The content type of /metrics. That of prometheus_client names 1.0.0, which older scrapers do not know."""
 _T = TypeVar("_T")
 
 
 class Asked(NamedTuple):
-    """A request. path: without the query. headers: by lower-case names. peer: the client's IP address."""
+    """A request for a page.
+
+    Attributes:
+        path: The path without the query string.
+        headers: The headers, by lower-case name.
+        peer: The client's IP address.
+    """
 
     path: str
     headers: dict[str, str]
@@ -44,7 +50,7 @@ class Page(NamedTuple):
 
 
 def text(status: int, body: str) -> Page:
-    """A plain text page."""
+    """Returns a plain text page."""
     return Page(status, "text/plain; charset=utf-8", body.encode() + b"\n")
 
 
@@ -52,7 +58,7 @@ class PageServer:
     """Answers the connections that its owner accepts."""
 
     def __init__(self, page_of: Callable[[Asked], Page], connections_max: int, request_s: float) -> None:
-        """request_s: the time for a TLS handshake, for the head of a request, and for its body."""
+        """Creates a server that allows `request_s` each for the TLS handshake, the head and the body."""
         self._page_of = page_of
         self._connections_max = connections_max
         self._request_s = request_s
@@ -116,7 +122,10 @@ class PageServer:
             writer.transport.abort()
 
     async def _read_request(self, http1: Http1, reader: asyncio.StreamReader) -> Head:
-        """Drops its body. Raises BadRequestError, OSError or EOFError."""
+        """Reads a request, discards its body, and returns its head.
+
+        Raises BadRequestError, OSError or EOFError.
+        """
 
         async def wait_for(read: Callable[[], _T | None]) -> _T:
             await asyncio.sleep(0)  # many requests or chunks in one packet must not hold up the loop

@@ -1,1 +1,1 @@
-"""The records of jobs, and why one does not run. Workers, nodes and the command line read it."""
+"""Job records, and explanations of why a job does not run, for workers, nodes and commands."""

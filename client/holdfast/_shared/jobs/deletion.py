@@ -1,4 +1,7 @@
-"""Refusals that ask for jobs to be deleted. Nodes decide; the command does so for those of 0.3.0."""
+"""Errors that tell the user to delete jobs first.
+
+Nodes make these checks. The command line makes them on behalf of nodes of release 0.3.0.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ from holdfast.errors import HoldfastError, OutOfSpaceError, Reason, error
 
 
 def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
-    """Raises CONDITION_FAILED if a job is in the way. entries: its jobs; for the namespace of jobs, all."""
+    """Checks that no job prevents deleting the namespace, and raises CONDITION_FAILED otherwise.
+
+    `entries` holds the namespace's jobs, or all jobs if the jobs namespace itself is being deleted.
+    """
     if namespace == JOBS_NAMESPACE:
         if entries:
             raise in_the_way(f"namespace {namespace} stores the job {entries[0].job.path}", entries)
@@ -26,7 +32,7 @@ def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
 
 
 def in_the_way(problem: str, entries: Sequence[Entry]) -> HoldfastError:
-    """problem: it names the first of the jobs."""
+    """Returns an error that asks the user to delete these jobs. `problem` must name the first one."""
     more = (
         f", and {len(entries) - 1} more: delete them first, this one" if entries[1:] else ": delete it first"
     )
@@ -35,7 +41,10 @@ def in_the_way(problem: str, entries: Sequence[Entry]) -> HoldfastError:
 
 @contextmanager
 def advising_if_full() -> Iterator[None]:
-    """Around the write of a new job. Its user would take OUT_OF_SPACE for that of their own namespace."""
+    """Rewords an OUT_OF_SPACE error from writing a new job, so that it names the jobs namespace.
+
+    Otherwise users would assume that their own namespace is full.
+    """
     try:
         yield
     except OutOfSpaceError as full:
@@ -45,7 +54,10 @@ def advising_if_full() -> Iterator[None]:
 
 
 def _has_ended(entry: Entry) -> bool:
-    """A damaged job never runs. A rollout saves its end a moment before its status shows it."""
+    """Returns whether a job has ended, or is damaged and so never runs.
+
+    For a rollout it also checks the saved state, which shows the end a moment before the status does.
+    """
     if entry.flaw or entry.phase == "done":
         return True
     job, saved = entry.job, decoded(entry.state, dict[str, Any]) or {}
@@ -54,7 +66,10 @@ def _has_ended(entry: Entry) -> bool:
 
 
 def _command(entry: Entry) -> str:
-    """It needs no worker. It never discards queued changes without asking."""
+    """Returns the command that deletes a job.
+
+    The command needs no worker, and never discards queued changes without asking.
+    """
     job, kind = entry.job, KINDS.get(entry.job.kind)
     if kind is not None and kind.deleted_by and not _has_ended(entry):
         return f"{kind.deleted_by} {job.namespace}"

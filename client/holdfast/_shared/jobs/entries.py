@@ -18,21 +18,22 @@ from holdfast.keys import NAMESPACE
 
 DEFINITION_BYTES_MAX: Final = 256 << 10
 SILENT_MS_MAX: Final = 5000
-"""A worker that is silent for longer does not run. By then its leases have expired."""
+"""The silence after which a worker no longer counts as running. By then its leases have expired."""
 
 Record = TypeVar("Record")
 
 
 class Entry(NamedTuple):
-    """A job with all that is stored about it.
+    """A job and everything that is stored about it.
 
     Attributes:
-        revision: of the definition.
-        status: the latest, which may be of an earlier definition. None: no worker has held the job.
-        holder: the worker that has the lease. Empty: none.
-        flaw: why the definition cannot be read. `job` then has only namespace and name.
-        definition: as it is stored, with the fields of newer releases.
-        state: as it is stored. Empty: there is none, or its key was not read.
+        revision: The revision of the definition.
+        status: The latest status, which may belong to an earlier definition, or None if no worker has held
+            the job.
+        holder: The worker that has the lease, or "" if none has.
+        flaw: Why the definition cannot be read. If it is set, `job` has only a namespace and a name.
+        definition: The stored definition, including the fields of newer releases.
+        state: The stored state. It is empty if there is none, or if its key was not read.
     """
 
     job: Job
@@ -45,12 +46,12 @@ class Entry(NamedTuple):
 
     @property
     def latest(self) -> Status | None:
-        """The status, if it is of the present definition."""
+        """The status if it belongs to the current definition, or else None."""
         return self.status if self.status and self.status.generation == self.job.generation else None
 
     @property
     def phase(self) -> str:
-        """A phase of `Status`, or: waiting (for a worker), pausing, paused."""
+        """The job's phase: one of the phases of `Status`, or waiting (for a worker), pausing or paused."""
         latest = self.latest.phase if self.latest else ""
         if self.job.paused:
             return "pausing" if self.holder else "paused"
@@ -70,26 +71,26 @@ class Entry(NamedTuple):
 
     @property
     def risks(self) -> list[str]:
-        """What its worker finds unsafe, unless it was accepted."""
+        """The risks that the job's worker has reported and that have not been accepted."""
         found = self.latest.progress.details.get("unsafe") if self.latest else None
         return list(map(str, found)) if isinstance(found, list) else []
 
     def changed(self, **fields: Any) -> dict[str, Any]:
-        """The next definition, as plain JSON, so that the fields of newer releases stay."""
+        """Returns the next definition with `fields` changed, as a dict that keeps newer releases' fields."""
         stored = msgspec.json.decode(self.definition, type=dict[str, Any])
         return stored | fields | {"generation": self.job.generation + 1}
 
 
 def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
-    """The jobs among keys of the namespace of jobs, each decoded when it is asked for.
+    """Yields the jobs in a scan of the jobs namespace, decoding each one lazily.
 
-    items: each with key, value and revision, as a scan gives them. Read the statuses after the leases:
-    a holder writes its last one before it releases the lease.
+    Each item needs a key, a value and a revision. Read the statuses after the leases, because a holder writes
+    its last status before it releases the lease.
     """
     found = {item.key.decode(errors="replace"): item for item in items}
     for key, item in found.items():
         namespace, _, name = (path := key.removeprefix(DEFINITIONS)).partition("/")
-        # A key with another end is no job: no command could name it.
+        # A key with any other suffix is not a job, because no command could name it.
         if key.startswith(DEFINITIONS) and NAMESPACE.match(namespace) and NAMESPACE.match(name):
             status, lease, state = (
                 found[part + path].value if part + path in found else None
@@ -123,14 +124,18 @@ def _flaw(job: Job, path: str, fields: Container[str]) -> str:
 
 
 class Workers(NamedTuple):
-    """lost: those that fell silent and were not followed by a new one, each with its silence in ms."""
+    """The running and the lost workers.
+
+    A worker is lost if it fell silent and no new worker has started since. Each is listed with its silence in
+    ms.
+    """
 
     running: list[Worker]
     lost: list[tuple[Worker, int]]
 
 
 def workers_of(items: Iterable[Any]) -> Workers:
-    """The workers among keys of the namespace of jobs, as a scan gives them."""
+    """Returns the workers in a scan of the jobs namespace."""
     items = (item for item in items if item.key.startswith(WORKERS.encode()))
     heard = [(each, each.ttl_ms - item.ttl_ms) for item in items if (each := decoded(item.value, Worker))]
     running = [(worker, silent_ms) for worker, silent_ms in heard if silent_ms <= SILENT_MS_MAX]
@@ -140,7 +145,7 @@ def workers_of(items: Iterable[Any]) -> Workers:
 
 
 def decoded(value: bytes | None, form: type[Record]) -> Record | None:
-    """None if there is no value, or it has another form."""
+    """Decodes a JSON record, or returns None if the value is missing or has another form."""
     try:
         return None if value is None else msgspec.json.decode(value, type=form)
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -148,7 +153,10 @@ def decoded(value: bytes | None, form: type[Record]) -> Record | None:
 
 
 def check(job: Job) -> None:
-    """Raises InvalidError unless the job may be stored. Call it before you create its consumer."""
+    """Validates a job before it is stored, or raises InvalidError.
+
+    Call this before creating the job's consumer.
+    """
     checked_namespace(job.namespace)
     if job.namespace == JOBS_NAMESPACE:
         raise invalid("namespace", f"{JOBS_NAMESPACE} stores the jobs, and cannot have one")

@@ -10,11 +10,11 @@ class Kind(NamedTuple):
     """A kind of job.
 
     Attributes:
-        module: has `async def work(run: Run) -> None`; see run.py.
-        destination: the type of destination that its jobs need. Empty: none.
-        format: the newest version of its settings that the module understands.
-        deleted_by: the command that deletes its jobs with what they have in another cluster. Empty: none.
-        consumer: a regular expression for the names of its jobs' consumers. Empty: they have none.
+        module: The module that defines `async def work(run: Run) -> None`; see run.py.
+        destination: The type of destination that its jobs need, if any.
+        format: The newest version of its settings that the module understands.
+        deleted_by: The command, if any, that deletes its jobs together with their data in another cluster.
+        consumer: A regular expression for the names of its jobs' consumers, or "" if they have none.
     """
 
     module: str
@@ -43,10 +43,10 @@ GIVEN_AS: Final = {
     "cluster": ("endpoints", "HOST:PORT"),
     "broker": ("broker", "mqtt://HOST:PORT"),
 }
-"""Each type, which is also a flag of the worker -> the setting with its address, and the form of that."""
+"""Maps each destination type, which is also a worker flag, to its address setting and syntax."""
 
 
 def job_kind_of(consumer: str) -> str:
-    """The kind of job whose consumers have such names; '': none."""
+    """Returns the kind of job whose consumers have names like this one, or "" if there is none."""
     named = (name for name, kind in KINDS.items() if kind.consumer and re.fullmatch(kind.consumer, consumer))
     return next(named, "")

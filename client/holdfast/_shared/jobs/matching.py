@@ -1,4 +1,4 @@
-"""Which worker can run which job. Workers decide by it, and nodes and commands explain by it."""
+"""Decides which worker can run which job. Nodes and commands use it to explain why a job waits."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from holdfast._shared.text import one_line
 
 
 def obstacle(job: Job, worker: Worker) -> str:
-    """Why the worker cannot run the job, to follow its name in a sentence. Empty: it can."""
+    """Returns why the worker cannot run the job, phrased to follow its name, or "" if it can."""
     if worker.namespaces is not None and job.namespace not in worker.namespaces:
         return f"lacks the admin permission on namespace {job.namespace}"
     if job.kind not in worker.kinds:
@@ -37,7 +37,7 @@ def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
 
 
 def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
-    """Why none of the workers takes the job. Empty: one of them can."""
+    """Returns why none of the workers can run the job, or "" if one of them can."""
     if not workers:
         needed = KINDS[job.kind].destination if job.kind in KINDS else ""
         example = f" --{needed} {job.destination}={GIVEN_AS[needed][1]}" if needed else ""
@@ -49,7 +49,7 @@ def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
 
 
 def explain(entry: Entry, workers: Sequence[Worker]) -> str:
-    """Why the job does not work, even if no worker can take it. Empty: nothing is wrong."""
+    """Returns why the job is not working, including a lack of workers, or "" if nothing is wrong."""
     if entry.flaw:
         problem = f"its definition cannot be read: {entry.flaw}"
     elif entry.phase == "waiting":

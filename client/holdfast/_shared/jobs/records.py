@@ -23,21 +23,21 @@ def now_ms() -> int:
 
 
 class Job(Struct, frozen=True, kw_only=True):
-    """The definition of a job. After each write of it, a running job starts again with its saved state.
+    """The definition of a job. Whenever it is written, a running job restarts from its saved state.
 
     Attributes:
-        namespace: the one it works on. Only administrators of this namespace can write the job.
-        name: unique in the namespace, with the syntax of a namespace's name.
-        kind: a name in kinds.py.
-        format: the version of `settings`. A worker that knows only older ones leaves the job alone.
-        settings: JSON that the kind defines. Never a secret.
-        destination: a name in the configuration of workers. Empty: the job needs none.
-        consumer: the job's consumer in `namespace`, which is dropped with the job. Empty: it has none.
-        id: distinguishes the job from earlier ones of the same name.
-        generation: grows with each change, which so starts a job that is stopped or done. Revisions cannot
-            serve: restores and recoveries renumber them.
-        home: `Namespace.home` of the namespace in which it began. A rollout or bridge does nothing in
-            another namespace of the same name. None: it has not stored one.
+        namespace: The namespace that the job works on. Only its administrators can write the job.
+        name: A name that is unique in the namespace, with the same syntax as a namespace's name.
+        kind: One of the kinds in kinds.py.
+        format: The version of `settings`. A worker that knows only older versions leaves the job alone.
+        settings: JSON that the kind defines. It must never contain a secret.
+        destination: The name of a destination in the workers' configuration, or "" if the job needs none.
+        consumer: The job's consumer in `namespace`, which is dropped with the job, or "" if it has none.
+        id: Distinguishes the job from earlier jobs of the same name.
+        generation: A counter that grows with each change, so that a change restarts a job that is stopped or
+            done. Revisions would not work, because restores and recoveries renumber them.
+        home: The `Namespace.home` of the namespace in which the job began, or None if none was stored. A
+            rollout or bridge does nothing in another namespace of the same name.
     """
 
     namespace: str
@@ -55,20 +55,20 @@ class Job(Struct, frozen=True, kw_only=True):
 
     @property
     def path(self) -> str:
-        """The end of its keys, and its name in messages."""
+        """The suffix of the job's keys, which is also its name in messages."""
         return f"{self.namespace}/{self.name}"
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """What a running job reports about its work. None: it does not apply, or is not known.
+    """What a running job reports about its work. A field is None if it is unknown or does not apply.
 
     Attributes:
-        doing: a few words for people, such as "copying".
-        done: steps of a task that ends, such as the keys of a first copy.
-        total: how many there are, or an estimate.
-        lag_s: the age of the oldest change that has not reached the destination.
-        set_aside: items that the destination has refused, and that wait for an operator.
-        details: JSON that the kind defines, for its own commands.
+        doing: A few words for people, such as "copying".
+        done: The completed steps of a finite task, such as the keys of a first copy.
+        total: The total number of steps, or an estimate.
+        lag_s: The age of the oldest change that has not reached the destination.
+        set_aside: The number of items that the destination has refused and that wait for an operator.
+        details: JSON that the kind defines for its own commands.
     """
 
     doing: str = ""
@@ -83,10 +83,10 @@ class Status(Struct, frozen=True, kw_only=True):
     """What the latest holder of a job has written about it.
 
     Attributes:
-        phase: starting, running, retrying, stopped or done.
-        generation: of the definition that was run.
-        problem: why it is retrying or stopped.
-        since_ms: when the phase began.
+        phase: One of starting, running, retrying, stopped or done.
+        generation: The generation of the definition that was run.
+        problem: Why the job is retrying or stopped.
+        since_ms: When the phase began.
     """
 
     phase: Name
@@ -106,13 +106,13 @@ class Offer(Struct, frozen=True, kw_only=True):
 
 
 class Worker(Struct, frozen=True, kw_only=True):
-    """What a worker reports about itself, every second. It deletes this when it ends in order.
+    """What a worker reports about itself every second. It deletes the record on a clean shutdown.
 
     Attributes:
-        kinds: kind of job -> the newest format that it knows.
-        namespaces: those that it administers. None: all.
-        uptime_ms: how long it has run.
-        ttl_ms: the time to live of its key. The remainder shows how long it has been silent.
+        kinds: The newest format that the worker knows for each kind of job.
+        namespaces: The namespaces that the worker administers, or None for all of them.
+        uptime_ms: How long the worker has been running.
+        ttl_ms: The TTL of the worker's key. The remaining TTL shows how long the worker has been silent.
     """
 
     name: Name

@@ -76,5 +76,8 @@ _slots: Final[weakref.WeakValueDictionary[tuple[int, str], DialSlots]] = weakref
 
 
 def slots_of(address: str) -> DialSlots:
-    """The slots of an address, shared by the whole process. Those of its parent may be held for ever."""
+    """Returns the slots of an address, which the whole process shares.
+
+    A forked process gets new slots, because the inherited ones may never be released.
+    """
     return _slots.setdefault((fork_guard.count(), address), DialSlots())

@@ -26,7 +26,12 @@ PAUSE_S_MAX: Final = 300.0
 
 
 class DirectTarget(NamedTuple):
-    """Where the direct path of a stream leads. greeting: the first messages; identity: who must answer."""
+    """The destination of a stream's direct path.
+
+    Attributes:
+        greeting: The first messages to send.
+        identity: The cluster id, incarnation and node id that must answer.
+    """
 
     host: str
     port: int
@@ -34,7 +39,7 @@ class DirectTarget(NamedTuple):
     identity: tuple[str, int, int]
 
     def check(self, first: Any) -> None:
-        """Raises ConnectionError unless this message is the welcome of the node."""
+        """Checks that the first message is the expected node's welcome, or raises ConnectionError."""
         if first is EOF:
             raise ConnectionError("closed before the welcome")
         if _identity(wire.StreamResponse.FromString(first).welcome) != self.identity:
@@ -46,16 +51,16 @@ def _identity(welcome: Any) -> tuple[str, int, int]:
 
 
 class DirectDialer:
-    """The attempts of one session. They become rare if a port is closed, or if its connections break soon."""
+    """Opens a session's direct connections, backing off if a port is closed or they break quickly."""
 
     def __init__(self, channels: Channels) -> None:
         self._channels = channels
         self._attempts: dict[
             tuple[str, int], tuple[float, float]
-        ] = {}  # the latest: when, the pause after it
+        ] = {}  # the time of the latest attempt, and the pause after it
 
     def target(self, address: str, hello: bytes, welcome: Any) -> DirectTarget | None:
-        """The direct path of the stream to `address`; None: it has none."""
+        """Returns the target of the direct path for the stream to `address`, or None if it has none."""
         host, _, port = welcome.direct_address.rpartition(":")
         if not (self._channels.may_go_direct and port.isdecimal()) or address.startswith("unix:"):
             return None
@@ -63,7 +68,7 @@ class DirectDialer:
         return DirectTarget(host.strip("[]"), int(port), greeting, _identity(welcome))
 
     def may_dial(self, target: DirectTarget, now: float) -> bool:
-        """Whether the pause after the last attempt has ended. If so, the next one begins."""
+        """Returns whether the pause after the last attempt has ended, and if so records a new attempt."""
         last, pause = self._attempts.get(target[:2], (now, 0.0))
         if now < last + pause:
             return False
@@ -72,7 +77,7 @@ class DirectDialer:
         return True
 
     async def dial(self, target: DirectTarget) -> DirectConnection | None:
-        """A connection after its welcome; None if there is none."""
+        """Connects and checks the welcome. Returns the connection, or None if either step fails."""
         context, name = self._channels.direct_tls(target.host)
         loop, connection = asyncio.get_running_loop(), DirectConnection()
         try:

@@ -17,7 +17,7 @@ class GroupClocks:
     __slots__ = ("_ahead", "_guess")
 
     def __init__(self, guess: float = 0.0) -> None:
-        """guess: how far the wall clock is ahead of the local one. Used until a group has answered."""
+        """Uses `guess`, the wall clock's lead over the local clock, until a group has answered."""
         self._ahead: dict[int, float] = {}
         self._guess = guess
 
@@ -26,12 +26,12 @@ class GroupClocks:
         self._ahead[group] = stamp_ms - now_ms
 
     def stamp_at(self, group: int, at_ms: float) -> float:
-        """The group's time at a local time."""
+        """Converts a local time to the group's time."""
         ahead = self._ahead.get(group)
         return at_ms + (max(self._ahead.values(), default=self._guess) if ahead is None else ahead)
 
     def replace_groups(self, new: Iterable[int], living: Container[int]) -> None:
-        """New groups continue the known clocks. Clocks of groups that are not living are dropped."""
+        """Starts new groups at the latest known clock, and drops the groups that are not in `living`."""
         latest = max(self._ahead.values(), default=None)
         if latest is not None:
             for group in new:

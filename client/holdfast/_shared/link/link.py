@@ -29,10 +29,12 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
 
 CONNECT_S: Final = 2.0  # to connect; multiplied by PeerLiveness.slack after failures
-# To receive the welcome of a node that has accepted the connection: it is alive, but busy with other clients.
+# How long to wait for the welcome of a node that has accepted the connection. Such a node is alive, but may
+# be busy with other clients.
 WELCOME_S: Final = 20.0
-PROBED_WELCOME_S: Final = 2.0  # instead, if it has answered a watch: it was not that busy
-# A ping waits behind a large frame. So the node's time to answer begins when that has left, or after SEND_S.
+PROBED_WELCOME_S: Final = 2.0  # applies instead if the node has served a watch, and so is not that busy
+# A ping waits behind a large frame, so the node's timeout starts only when the frame has been sent, or after
+# SEND_S.
 LARGE_FRAME_BYTES: Final = 128 << 10
 SEND_S: Final = 2.0
 # To move to the direct path, a busy link holds back its frames for at most this long, and this often.
@@ -54,7 +56,7 @@ class Link(ABC):
         dialer: DirectDialer,
         backlog_s: float,
     ) -> None:
-        """backlog_s: the interval of `_on_slow_welcome`."""
+        """Creates a link that calls `_on_slow_welcome` every `backlog_s` until the welcome arrives."""
         self.address = address
         self.node = 0  # the expected node, then the one that sent the welcome
         self.ready = False
@@ -70,7 +72,7 @@ class Link(ABC):
         self.has_served_watch = False  # on another stream
         self._accepted_at = math.inf
         self.is_unreachable = False
-        """The node did not answer. A new stream on this connection would fail too."""
+        """Whether the node failed to answer, in which case a new stream on this connection would fail too."""
         self.ended = asyncio.Event()
         self.is_direct = False
         self.direct_host = ""  # the IP address that the direct path leads to
@@ -97,19 +99,19 @@ class Link(ABC):
 
     @abstractmethod
     def _has_frame(self) -> bool:
-        """Whether to pack a frame now."""
+        """Returns whether a frame should be packed now."""
 
     @abstractmethod
     def _pack(self) -> bytes:
-        """Returns the next frame, after a call of `_frame_sent`. Empty: there is none."""
+        """Packs the next frame and calls `_frame_sent`. Returns empty bytes if there is nothing to send."""
 
     @abstractmethod
     def _on_welcome(self, first: wire.StreamResponse) -> None:
-        """The node has sent its first message. An exception ends the link."""
+        """Handles the node's first message. Raising an exception ends the link."""
 
     @abstractmethod
     def _on_slow_welcome(self) -> None:
-        """The node has not sent its welcome yet, so waiting operations should go to another one."""
+        """Moves waiting operations to another node, because this node's welcome is overdue."""
 
     @abstractmethod
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
@@ -117,14 +119,14 @@ class Link(ABC):
 
     @abstractmethod
     def _on_goodbye(self) -> None:
-        """Nothing more may be sent, but answers still arrive."""
+        """Handles a goodbye, after which nothing may be sent but answers still arrive."""
 
     def _on_unresponsive(self) -> None:  # noqa: B027 - only the SDK sends reads to a second node
-        """The node owes answers and has sent none for a while."""
+        """Handles a node that has outstanding answers and has sent none for a while."""
 
     @abstractmethod
     def _on_end(self, why: str) -> None:
-        """No answer will arrive any more."""
+        """Handles the end of the link, after which no more answers arrive."""
 
     # ---- life cycle ----
 
@@ -265,7 +267,10 @@ class Link(ABC):
     # ---- the direct path ----
 
     def _dial_soon(self) -> None:
-        """Called when a frame is answered, so a link that is never used opens no second connection."""
+        """Starts dialling the direct path, if the node has one and an attempt is due.
+
+        This runs when a frame is answered, so a link that is never used opens no second connection.
+        """
         if (
             self.target
             and not (self._dialling or self._direct)
@@ -279,7 +284,7 @@ class Link(ABC):
         self._wake_up()
 
     def _move(self, rpc: BytesStream, direct: DirectConnection) -> BytesStream:
-        """Returns the connection to use from now on."""
+        """Switches to the direct connection if it is still usable, and returns the connection to use."""
         self._direct = None
         if direct.is_lost or self._why or not self.ready:
             direct.cancel()
@@ -326,7 +331,7 @@ class Link(ABC):
             self._start_checks(now)
 
     def ping(self) -> None:
-        """As `probe`, but even while the node owes answers."""
+        """Pings the node like `probe`, but even while answers are outstanding."""
         if not self._in_flight:
             self.probe()
         elif self.ready and self.liveness.can_ping:

@@ -42,9 +42,9 @@ class LivenessAction(NamedTuple):
     """What to do after a check.
 
     Attributes:
-        hedge: send reads that another replica can serve to that replica too.
-        ping: send a ping.
-        failure: why the connection must be given up; empty: keep it.
+        hedge: Whether to also send reads to other replicas that can serve them.
+        ping: Whether to send a ping.
+        failure: Why the connection must be abandoned, or "" to keep it.
     """
 
     hedge: bool = False
@@ -59,13 +59,13 @@ class PeerLiveness:
         self.can_ping = False
         """Whether the node answers pings."""
         self.slack = 1.0
-        """Multiplies the time the node gets. Above 1 after a failure, because it may be slow to recover."""
+        """A multiplier for the node's timeouts. It is above 1 after a failure, as recovery may be slow."""
         self.heard_at = 0.0
         """When the last message arrived."""
         self.is_probed = False
-        """The node owes a pong, but no answer."""
+        """Whether a pong is outstanding although no answer is."""
         self.round_trip_s = 0.0
-        """The shortest time in which the node has answered, at most PATIENCE_S_MAX. 0: it never has."""
+        """The node's shortest response time, at most `PATIENCE_S_MAX`, or 0 if it has never answered."""
         self._asked_at: float | None = None
         self._answered_at = 0.0
         self._pinged_at: float | None = None
@@ -75,23 +75,23 @@ class PeerLiveness:
         self._kept_until: dict[object, float] = {}  # by call
 
     def expect_answer(self, now: float) -> None:
-        """From now on the node owes an answer."""
+        """Starts the timeouts for an answer from the node."""
         self._answered_at = self.heard_at = now
         self._pinged_at = None
         self.is_probed = False
 
     def start_round_trip(self, now: float) -> None:
-        """The next answer is to a message that is sent now."""
+        """Starts measuring a round trip, which ends with the next answer."""
         self._asked_at = now
 
     def start_probe(self, now: float) -> None:
-        """The caller pings a node that owes no answer."""
+        """Records a ping to a node that has no outstanding answers."""
         self.expect_answer(now)
         self._pinged_at = now
         self.is_probed = True
 
     def record_message(self, now: float, *, is_answer: bool) -> None:
-        """A message arrived. Only an answer restarts the time until reads are hedged; a pong does not."""
+        """Records that a message arrived. Only an answer, not a pong, restarts the delay before hedging."""
         self._longest_gap = max(now - self.heard_at, 0.9 * self._longest_gap)
         self.heard_at = now
         self._pinged_at = None
@@ -104,26 +104,29 @@ class PeerLiveness:
                 self._asked_at = None
 
     def continue_after(self, given_up: PeerLiveness) -> None:
-        """This connection replaces one to the same node, whose last silence counts as a gap.
+        """Carries over the longest gap, including the final silence, from an abandoned connection.
 
         Otherwise a node that is busy with a large answer would be given up at the same point of each retry.
         """
         self._longest_gap = given_up._longest_gap
 
     def allow_for(self, call: object, silences: int, now: float) -> None:
-        """A call is sent that has lost so many connections to silence. Call `end_allowance` when it ends."""
+        """Tolerates more silence for a call that has already lost `silences` connections that way.
+
+        Call `end_allowance` when the call ends.
+        """
         self._kept_until[call] = now + min(2**silences, TRANSFER_S_MAX)
 
     def end_allowance(self, call: object) -> None:
-        """The call no longer explains a silence."""
+        """Removes the extra time that `allow_for` granted to a call."""
         self._kept_until.pop(call, None)
 
     def start_checks(self, now: float) -> None:
-        """The caller calls `check` every CHECK_INTERVAL_S from now on."""
+        """Records that the caller will call `check` every `CHECK_INTERVAL_S` from now on."""
         self._checked_at = now
 
     def awake_since(self, now: float) -> float:
-        """Since when this process has run without a pause, as far as the checks show."""
+        """Returns the time since which this process has run without a pause, as far as the checks show."""
         return now if now - self._checked_at > LATE_CHECK_S else self._awake_since
 
     def check(self, now: float) -> LivenessAction:

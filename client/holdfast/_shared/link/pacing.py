@@ -1,4 +1,4 @@
-"""How long operations are collected while shards work on earlier ones. For the SDK.
+"""Decides how long the SDK collects operations while shards work on earlier ones.
 
 Operations that are sent together cost the nodes a log entry or an answer for each of their shards. If they
 left whenever an answer arrives, each entry would hold about one of them.
@@ -12,15 +12,18 @@ from __future__ import annotations
 from typing import Final
 
 PAUSE_S_MAX: Final = 0.1
-"""From here on, collecting saves less than it delays."""
+"""The longest pause. Beyond it, collecting operations saves less than the delay costs."""
 HURRIED_S: Final = 5 * PAUSE_S_MAX
-"""An operation with less time left waits only as long as for one shard."""
+"""The remaining time below which an operation waits only for a single shard's pause."""
 FURTHER_SHARD_PAUSES: Final = 2
-"""Each shard after the first adds so many pauses. With fewer, they end before a busy node has answered."""
+"""How many pauses each shard after the first adds.
+
+With fewer, the wait would end before a busy node has answered.
+"""
 
 
 def pause_s(one_shard_s: float, shards: int) -> float:
-    """The longest pause. one_shard_s: while one shard owes an answer. shards: how many do."""
+    """Returns the longest pause while `shards` shards have yet to answer, given the pause for one."""
     if shards <= 1:
         return one_shard_s
     return max(one_shard_s, min(one_shard_s * (1 + FURTHER_SHARD_PAUSES * (shards - 1)), PAUSE_S_MAX))

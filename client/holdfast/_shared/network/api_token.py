@@ -17,10 +17,13 @@ Metadata = tuple[tuple[str, str], ...]
 
 
 class ApiToken:
-    """A token, or a file with one. It is read for each use; while it is wrong, the last one stays."""
+    """An API token, given directly or as a file.
+
+    A file is read again for each use. While it is unreadable or invalid, the last good token stays in use.
+    """
 
     def __init__(self, source: str | os.PathLike[str] = "") -> None:
-        """Source '': no token. Raises InvalidError."""
+        """Loads the token, or raises InvalidError. An empty `source` means that there is no token."""
         self._file = Path(source).expanduser().absolute() if isinstance(source, os.PathLike) else None
         if isinstance(source, str):
             self._metadata = (
@@ -33,7 +36,7 @@ class ApiToken:
             raise InvalidTypeError(Reason.INVALID, message, field="api_token")
 
     def metadata(self) -> Metadata:
-        """What to send with a call."""
+        """Returns the gRPC metadata that carries the token."""
         if self._file is not None:
             with contextlib.suppress(HoldfastError):
                 self._metadata = _read(self._file)

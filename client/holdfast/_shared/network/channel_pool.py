@@ -23,7 +23,7 @@ class BytesStream(Protocol):
     """A streaming call of a channel, or a DirectConnection."""
 
     async def read(self) -> Any:
-        """The next message, or EOF. Raises TransportError."""
+        """Returns the next message, or EOF. Raises TransportError."""
 
     async def write(self, data: bytes) -> None:
         """Sends a message. Waits while the peer's flow control window is full. Raises TransportError."""
@@ -36,16 +36,16 @@ class Channel(Protocol):
     """A gRPC channel to one address. Its messages are bytes, and it connects when a call needs it.
 
     Attributes:
-        may_connect: false once its pool is closed.
+        may_connect: Whether the channel may open a connection. It is false once its pool is closed.
     """
 
     may_connect: bool
 
     def is_stuck(self) -> bool:
-        """Whether a new channel would connect where this one does not."""
+        """Returns whether a new channel would connect where this one does not."""
 
     async def diagnose(self) -> str:
-        """Why TLS prevents a connection, with the remedy; '': it does not."""
+        """Returns why TLS prevents a connection and how to fix it, or "" if TLS is not the cause."""
 
     async def call(self, method: str, request: bytes, timeout_s: float | None, metadata: Metadata) -> bytes:
         """Makes a unary call. Raises TransportError."""
@@ -69,12 +69,12 @@ class _OpenChannel(NamedTuple):
 
 
 class ChannelPool:
-    """See the module docstring."""
+    """Keeps one channel for each address, and replaces it when the credentials change."""
 
     def __init__(
         self, factory: ChannelFactory, patience: Patience, credentials: Callable[[], Credentials] | None
     ) -> None:
-        """credentials: returns the present ones; None: plaintext."""
+        """Creates an empty pool. `credentials` returns the current credentials, or is None for plaintext."""
         self.lookups = Lookups()
         self._factory = factory
         self._patience = patience
@@ -88,7 +88,10 @@ class ChannelPool:
         return f"<{type(self).__name__} {sorted(self._open)}>"
 
     def channel(self, address: str, server_name: str | None = None) -> Any:
-        """The channel to an address. server_name: what its certificate must name, if not its host."""
+        """Returns the channel to an address, creating it if necessary.
+
+        `server_name` is the name that the peer's certificate must have, if that differs from the host.
+        """
         credentials, known = self._credentials() if self._credentials else None, self._open.get(address)
         if known is not None:
             if known.credentials is credentials and not known.channel.is_stuck():
@@ -116,12 +119,12 @@ class ChannelPool:
             await channel.close()
 
     async def diagnose(self, address: str) -> str:
-        """After a failed call: why TLS prevents a connection to the address; '': it does not."""
+        """Explains after a failed call why TLS prevents a connection, or returns "" if it does not."""
         known = self._open.get(address)
         return "" if self._is_closed or known is None else await known.channel.diagnose()
 
     def addresses(self) -> set[str]:
-        """The addresses that have a channel."""
+        """Returns the addresses that have a channel."""
         return set(self._open)
 
     def drain(self, address: str, grace_s: float = DRAIN_S) -> None:

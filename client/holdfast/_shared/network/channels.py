@@ -21,15 +21,18 @@ from holdfast.shardmap import ShardMap
 
 PATIENCE: Final = Patience(connect_s=1.0, ping_s=5.0)
 SESSION_PATIENCE: Final = PATIENCE._replace(connect_s=4.0)
-"""Enough for TLS over a satellite. A session does not depend on it: its streams have limits of their own."""
+"""A session's channel timeouts, which are long enough for TLS over a satellite link.
+
+The session does not rely on them, because its streams have their own timeouts.
+"""
 
 
 class Channels(ChannelPool):
     """All channels of one session.
 
     Attributes:
-        check_peer: gets the address and a Cache.Stream on each new connection, before any other call goes
-            there. It raises TransportError if the connection must not be used.
+        check_peer: Is called with the address and a Cache.Stream for each new connection, before any other
+            call uses it. It raises TransportError if the connection must not be used.
     """
 
     def __init__(
@@ -45,7 +48,8 @@ class Channels(ChannelPool):
         self.check_peer: Callable[[str, BytesStream], Awaitable[None]] | None = None
         super().__init__(factory, patience or PATIENCE, credentials)
         self._token = token or ApiToken()
-        self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
+        # the metadata of the latest stream, by method and address
+        self._sent: dict[tuple[str, str], Metadata] = {}
 
     def _new_channel(self, address: str, credentials: Credentials | None, patience: Patience) -> Channel:
         channel = super()._new_channel(address, credentials, patience)
@@ -71,7 +75,7 @@ class Channels(ChannelPool):
         return call
 
     def has_newer_token(self, address: str, method: str = wire.STREAM) -> bool:
-        """Whether the API token has changed since the stream to the address was opened."""
+        """Returns whether the API token has changed since the stream to the address was opened."""
         return self._sent.get((method, address)) != self._token.metadata()
 
     def open_stream(self, address: str) -> BytesStream:
@@ -79,11 +83,11 @@ class Channels(ChannelPool):
         return self._start(wire.STREAM, address)
 
     def direct_opening(self, address: str) -> bytes:
-        """The first message on the direct path. It has the token of the stream to `address`."""
+        """Returns the first message for the direct path, with the token of the stream to `address`."""
         return OPENING + dict(self._sent[wire.STREAM, address] or ()).get("authorization", "").encode()
 
     def direct_tls(self, host: str) -> tuple[ssl.SSLContext | None, str | None]:
-        """The context for a direct connection, and the name that the node's certificate must have."""
+        """Returns the TLS context for a direct connection, and the name that the certificate must have."""
         found = self._credentials() if self._credentials else None
         return (found.client_context, found.server_name or host.rstrip(".")) if found else (None, None)
 
@@ -92,12 +96,12 @@ class Channels(ChannelPool):
         return self._start(wire.WATCH, address)
 
     def open_responses(self, address: str, method: str, request: bytes) -> Any:
-        """Starts a call with one request and a stream of responses. Only a PythonChannel can."""
+        """Starts a server-streaming call. Only a `PythonChannel` supports this."""
         metadata = self._sent[method, address] = self._token.metadata()
         return self.channel(address).stream(method, metadata, request)
 
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
-        """The cluster id and the shard map, as the node knows them. Raises TransportError."""
+        """Fetches the cluster id and the shard map from a node. Raises TransportError."""
         return wire.get_map_response(
             await self.call(address, wire.GET_MAP, wire.get_map_request(), timeout_s)
         )
@@ -105,7 +109,7 @@ class Channels(ChannelPool):
     async def call(
         self, address: str, method: str, request: bytes, timeout_s: float | None, headers: Metadata = ()
     ) -> bytes:
-        """One unary call. Raises TransportError."""
+        """Makes one unary call. Raises TransportError."""
         channel: Channel = self.channel(address)
         return await channel.call(method, request, timeout_s, self._token.metadata() + headers)
 

@@ -26,7 +26,7 @@ from holdfast._shared.network.settings import Tls
 log = logging.getLogger("holdfast")
 
 FILE_BYTES_MAX: Final = 4 << 20  # the bundle of a system has about 200 KiB
-# For a Python that finds no CAs: in a small container, or that of python.org on macOS.
+# A fallback for Pythons that find no CAs, as in a small container or python.org's build for macOS.
 _GRPCIO_ROOTS: Final = Path(grpc.__file__).parent / "_cython" / "_credentials" / "roots.pem"
 _CERTIFICATE, _KEY = b"CERTIFICATE-----", b"PRIVATE KEY-----"
 
@@ -37,7 +37,10 @@ _KEY_KINDS: Final = tuple(
 
 
 class CredentialsError(Exception):
-    """The files cannot be used. The message has cause and remedy; field: one of Pem."""
+    """The certificate files cannot be used.
+
+    The message gives the cause and the remedy, and `field` names the affected field of `Pem`.
+    """
 
     def __init__(self, field: str, message: str) -> None:
         super().__init__(message)
@@ -45,7 +48,7 @@ class CredentialsError(Exception):
 
 
 class Pem(NamedTuple):
-    """The content of the files. None: there is no such file. Only a node has `client_ca`."""
+    """The contents of the PEM files, with None for a file not given. Only a node has `client_ca`."""
 
     ca: bytes | None
     cert: bytes | None
@@ -65,10 +68,10 @@ class Credentials(NamedTuple):
 
 
 class CredentialFiles:
-    """See the module docstring.
+    """A set of certificate files that can be reloaded, keeping the last valid version in `current`.
 
     Attributes:
-        problem: why the present files are not in use; empty if they are.
+        problem: Why the files on disk are not in use, or "" if they are.
     """
 
     def __init__(
@@ -96,7 +99,7 @@ class CredentialFiles:
         self.current = self._load(self._read())
 
     def reload(self) -> Credentials:
-        """The credentials in the files now. If they cannot be used, the previous ones."""
+        """Rereads the files and returns their credentials, or the previous ones if they are unusable."""
         try:
             pem = self._read()
             if pem != self._loaded or system.wall() > self._load_again_at:
@@ -110,7 +113,7 @@ class CredentialFiles:
         return self.current
 
     def context(self, *, server: bool, trusts_clients: bool = False) -> ssl.SSLContext:
-        """A new context from the present files. Raises CredentialsError."""
+        """Creates a TLS context from the current files. Raises CredentialsError."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
@@ -177,9 +180,9 @@ def _roots_of_grpc_variable() -> str | None:
 
 
 def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
-    """The CAs for gRPC, and until when they are the right ones.
+    """Returns the bundle without the CAs that are not valid now, and when that will next change.
 
-    Of two copies of a CA, its BoringSSL takes the first, even if only the other one is valid.
+    Given two copies of a CA, gRPC's BoringSSL uses the first, even if only the second is valid.
     """
     now, changes, valid = system.wall(), [math.inf], bundle or b""
     for text, fields in x509.fields_in(valid):
@@ -190,7 +193,10 @@ def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
 
 
 def _path(field: str, name: str | os.PathLike[str]) -> Path:
-    """Absolute, because the program may change its directory. Links stay: they are replaced too."""
+    """Returns a file's absolute path, because the program may change its working directory.
+
+    Symbolic links are not resolved, because they can be replaced too.
+    """
     if "-----BEGIN" in str(name) or "\0" in str(name):
         raise CredentialsError(field, "give the name of the file, not its content")
     return Path(os.path.expanduser(name)).absolute()  # noqa: PTH111 - Path raises for an unknown user

@@ -14,22 +14,22 @@ from typing import Final, cast
 from holdfast._shared.network import direct
 
 HEAD_START_S: Final = 0.25
-"""After this time without an answer, the next address is tried as well."""
+"""How long an attempt runs without an answer before the next address is tried as well."""
 
 Dial = Callable[..., Awaitable[object]]
 """The loop's `create_connection`, with its address given."""
 
 
 class Race:
-    """Sends a greeting on each connection. `protocol` gets the first that is answered, with the answer.
+    """Dials several addresses with a greeting, and gives `protocol` the first connection to answer.
 
     Attributes:
-        accepted: a dial that has led to a connection, after the TLS handshake if there is one.
-        alpn: the protocol that the peer has chosen in that handshake.
+        accepted: A dial that has produced a connection, including the TLS handshake if there is one.
+        alpn: The protocol that the peer chose in that handshake.
     """
 
     def __init__(self, protocol: asyncio.Protocol, greeting: bytes, step_s: float) -> None:
-        """step_s: the time for a dial, and again for the answer."""
+        """Prepares a race that allows `step_s` for each dial, and again for the answer."""
         self.protocol = protocol
         self.greeting = greeting
         self.winner: _Attempt | None = None
@@ -38,7 +38,10 @@ class Race:
         self._step_s = step_s
 
     async def run(self, dials: Sequence[Dial]) -> None:
-        """Raises the OSError of the first peer that was reached, or else that of the first dial."""
+        """Starts the dials one after another, and returns as soon as a peer answers.
+
+        If all fail, it raises the OSError of the first peer that was reached, or else that of the first dial.
+        """
         tasks: list[asyncio.Task[OSError | None]] = []
         try:
             while len(tasks) < len(dials) or not all(task.done() for task in tasks):
@@ -74,7 +77,7 @@ class Race:
 
 
 class _Attempt(asyncio.Protocol):
-    """One connection. Once it has won, it passes everything on."""
+    """One connection in a race. Once it has won, it passes all events on to the race's protocol."""
 
     def __init__(self, race: Race, dial: Dial) -> None:
         self.is_decided = asyncio.Event()

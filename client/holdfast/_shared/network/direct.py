@@ -19,10 +19,10 @@ from grpc import aio
 
 OPENING: Final = b"holdfast direct 1\n"
 """The start of the client's first message. The rest is its header `authorization`, if it has one."""
-MESSAGE_BYTES_MAX: Final = 16 << 20  # a frame of 4 MiB and a full page of answers, with room
+MESSAGE_BYTES_MAX: Final = 16 << 20  # a frame of 4 MiB and a full page of answers, with headroom
 READ_AHEAD_BYTES: Final = 256 << 10
 TURN_MESSAGES: Final = 4
-"""After so many messages in a row, a reader lets other connections have the event loop."""
+"""How many messages a reader handles in a row before it yields to other connections."""
 EOF: Final[Any] = aio.EOF  # type: ignore[attr-defined]  # missing in grpc-stubs
 
 _LENGTH: Final = struct.Struct(">I")
@@ -38,14 +38,15 @@ _TCP_OPTIONS: Final = {
 
 
 def framed(message: bytes) -> bytes:
-    """A message as it is sent."""
+    """Returns the message with its length prefix."""
     return _LENGTH.pack(len(message)) + message
 
 
 def take_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX, skip: int = 0) -> bytes | None:
-    """Removes the first message; None: it is not complete. Raises ConnectionError if it is too large.
+    """Removes and returns the first message in the buffer, or returns None if it is incomplete.
 
-    skip: the bytes before its length.
+    `skip` is the number of bytes before the length prefix. Raises ConnectionError if the message is too
+    large.
     """
     start = skip + _LENGTH.size
     if len(buffer) < start:
@@ -62,7 +63,7 @@ def take_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX, skip: in
 
 
 def tune(connection: socket.socket) -> None:
-    """Sets the options that this system has."""
+    """Enables keepalives and sets those `_TCP_OPTIONS` that this system supports."""
     with contextlib.suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _TCP_OPTIONS.items():
@@ -71,7 +72,7 @@ def tune(connection: socket.socket) -> None:
 
 
 class DirectConnection(asyncio.Protocol):
-    """See the module docstring. One task may read, and one may write."""
+    """A TCP connection that carries length-prefixed messages. One task may read, and one may write."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -86,7 +87,7 @@ class DirectConnection(asyncio.Protocol):
         self.remote = ("", 0)
 
     async def read(self, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
-        """The next message, or EOF. Raises ConnectionError."""
+        """Returns the next message, or EOF. Raises ConnectionError."""
         self._in_a_row += 1
         if self._in_a_row > TURN_MESSAGES:
             self._in_a_row = 0

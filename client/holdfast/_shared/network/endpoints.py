@@ -26,14 +26,17 @@ NAME_SERVER: Final = re.compile(r"^dns://(?P<server>[^/]+)/", re.IGNORECASE)
 
 
 def demands_tls(endpoints: str | Iterable[str]) -> bool:
-    """Whether an endpoint is written with https:// or grpcs://."""
+    """Returns whether any endpoint is written with https:// or grpcs://."""
     return bool(_TLS_SCHEME.search(endpoints if isinstance(endpoints, str) else ",".join(endpoints)))
 
 
 def find_credentials(
     tls: Tls | bool | None, endpoints: str | Iterable[str]
 ) -> Callable[[], Credentials] | None:
-    """A function that returns the present credentials; None: no TLS. Raises InvalidError."""
+    """Returns a function that provides the current credentials, or None if TLS is not used.
+
+    Raises InvalidError if the settings are invalid.
+    """
     is_demanded = demands_tls(endpoints)
     if tls is None:
         tls = from_environment() or is_demanded
@@ -56,7 +59,7 @@ def find_credentials(
 
 
 def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiToken:
-    """The token to send. Raises InvalidError."""
+    """Returns the given API token, or by default the environment's. Raises InvalidError."""
     if given is None:
         given = token_from_environment() if has_tls else ""
     if given and not has_tls:
@@ -65,9 +68,9 @@ def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiTok
 
 
 def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -> tuple[str, ...]:
-    """Parses one or more HOST:PORT, separated by commas or white space. Raises InvalidError.
+    """Parses one or more HOST:PORT, separated by commas or white space.
 
-    source: the argument or variable that has them, for the error.
+    Raises InvalidError if they are malformed. `source` names the argument or variable in that error.
     """
     if isinstance(endpoints, bytes | bytearray | memoryview) or not isinstance(endpoints, Iterable):
         raise wrong_type(source, "HOST:PORT as str, or a list of them", endpoints)

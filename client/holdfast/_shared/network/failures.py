@@ -1,4 +1,4 @@
-"""Why a TLS handshake failed, with the remedy.
+"""Explains why a TLS handshake failed, and how to fix it.
 
 A peer that closes the connection without an alert leaves no TLS error. Then the cause is inferred from how
 far the connection came.
@@ -52,7 +52,10 @@ _BY_REASON: Final = {
 
 
 def explain(problem: ssl.SSLError, certificate: str = "its certificate") -> str:
-    """Cause and remedy, as a sentence about the other side. certificate: the one that was verified."""
+    """Describes the cause and remedy of a TLS error, as a sentence about the peer.
+
+    `certificate` is how the sentence refers to the certificate that was verified.
+    """
     if isinstance(problem, ssl.SSLCertVerificationError):
         return f"{certificate} {_verification(problem)}"
     reason = getattr(problem, "reason", None) or str(problem)
@@ -80,7 +83,7 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
 
 
 def explain_silent_close(credentials: Credentials) -> str:
-    """Why a peer has closed right after the handshake. In TLS 1.3 it checks the client only then."""
+    """Explains why a peer closed right after the handshake, which is when TLS 1.3 checks the client."""
     if credentials.pem.cert is None:
         return _NEEDS_CERTIFICATE
     return (
@@ -90,7 +93,10 @@ def explain_silent_close(credentials: Credentials) -> str:
 
 
 async def speaks_tls(dial: Dial, host: str) -> bool:
-    """Whether a port that has closed a plaintext connection completes a handshake. No data is sent."""
+    """Returns whether a port that closed a plaintext connection completes a TLS handshake.
+
+    No data is sent.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -27,18 +27,21 @@ from holdfast._process import fork_guard, fork_locks
 log = logging.getLogger("holdfast")
 
 SLOW_S: Final = 0.5
-"""With earlier addresses at hand, no call waits longer for a lookup."""
+"""The longest that a call waits for a lookup if earlier addresses are available."""
 FRESH_S: Final = 0.5
-"""A name is not looked up again within this time."""
+"""The minimum interval between two lookups of a name."""
 NAMES_MAX: Final = 1024
-"""Beyond this, the name that was first used is forgotten."""
+"""The most names that are cached. Beyond this, the oldest is forgotten."""
 
-# unix: what comes before the path of a socket.
+# `unix` is excluded because it is the prefix of a socket's path.
 _NAME: Final = re.compile(r"(?!localhost$|unix$|[0-9.]+$)[\w.-]+")
 
 
 def without_localhost(hosts: tuple[str, ...]) -> tuple[str, ...]:
-    """A loop would look it up in its executor, which may be busy, and ends with the main thread."""
+    """Replaces localhost with its IP addresses.
+
+    The event loop would resolve it in its executor, which may be busy and which ends with the main thread.
+    """
     return ("127.0.0.1", "::1") if hosts == ("localhost",) else hosts
 
 
@@ -87,7 +90,7 @@ class _Name:
     def __init__(self, host: str, server: str) -> None:
         self.addresses: tuple[str, ...] = ()
         self.failure = (socket.EAI_AGAIN, "no answer yet")
-        self.trouble = ""  # of the latest lookup
+        self.trouble = ""  # "slow" or "failed" if the latest lookup was
         self._host, self._server = host, server
         self._start()
 
@@ -130,16 +133,17 @@ class _Name:
 
 
 class Lookups:
-    """See the module docstring."""
+    """A cache of host name lookups that keeps using the last addresses while DNS is slow or failing."""
 
     def __init__(self) -> None:
         fork_guard.check_threads_allowed()
         self._names: dict[str, _Name] = {}
 
     async def addresses(self, host: str, server: str = "") -> tuple[str, ...]:
-        """The IP addresses of a host. Only a name without earlier ones waits long. Raises socket.gaierror.
+        """Returns the IP addresses of a host, or raises socket.gaierror.
 
-        server: as in dns://SERVER/HOST. Empty: the system decides.
+        It waits long only for a name without earlier addresses. `server` is the name server from
+        dns://SERVER/HOST, or "" to use the system's.
         """
         name = self._refreshed(host, server)
         if name is None:
@@ -153,13 +157,19 @@ class Lookups:
         raise socket.gaierror(*name.failure)
 
     async def wait_for(self, address: str, timeout_s: float | None = None) -> None:
-        """Waits for the host of HOST:PORT before a call with little time. That call reports a failure."""
+        """Resolves the host of HOST:PORT ahead of a call with a short timeout.
+
+        Failures are left for that call to report.
+        """
         with contextlib.suppress(OSError):  # includes TimeoutError
             async with asyncio.timeout(timeout_s):
                 await self.addresses(address.rpartition(":")[0])
 
     def fallback(self, host: str) -> tuple[str, ...]:
-        """For those who look up names themselves: the last addresses while lookups are slow or fail."""
+        """Returns the last known addresses while lookups are slow or failing, and otherwise none.
+
+        This is for callers that normally resolve names themselves.
+        """
         name = self._refreshed(host)
         return name.addresses if name is not None and name.is_unreliable else ()
 
@@ -169,7 +179,7 @@ class Lookups:
             self._refreshed(host)
 
     def _refreshed(self, host: str, server: str = "") -> _Name | None:
-        """None: the host needs no name server."""
+        """Returns the host's cache entry after starting any due lookup, or None if it needs no lookup."""
         if (key := f"{server}/{host}" if server else host) in self._names:
             self._names[key].refresh()
         elif _NAME.fullmatch(host):

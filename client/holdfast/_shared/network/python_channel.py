@@ -42,28 +42,32 @@ from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol.wire import STREAM
 
 RECONNECT_S: Final = 0.2
-"""The longest pause between two attempts to connect. So late a client notices a node that has returned."""
+"""The longest pause between connection attempts, and so the delay in noticing a node's return."""
 IDLE_S: Final = 5.0
-"""A connection without calls is closed after this time: its stream has moved to the direct path."""
-STREAM_MAX: Final = 1 << 30  # numbers of streams end at twice this, so later calls get a new connection
+"""How long a connection stays open without calls, as after its stream moves to the direct path."""
+STREAM_MAX: Final = 1 << 30  # stream ids run out at twice this, so later calls get a new connection
 TIMEOUT_MS_MAX: Final = 99_999_999  # the header has eight digits
-CALL_WINDOW_BYTES: Final = 4 << 20  # so much may wait to be read
+CALL_WINDOW_BYTES: Final = 4 << 20  # how much received data may wait to be read
 CONNECTION_WINDOW_BYTES: Final = 1 << 30  # a call that is not read must not hold up the others
 _UNCOMPRESSED: Final = b"\0"  # the flag before each message; the length follows as on the direct path
 _DENIALS: Final = {"401": StatusCode.UNAUTHENTICATED, "403": StatusCode.PERMISSION_DENIED}  # by HTTP status
 _CODES: Final = {str(code.value[0]).encode(): code for code in StatusCode}
 
 PeerCheck = Callable[[Callable[[Metadata], Any]], Awaitable[None]]
-"""Gets a function that starts Cache.Stream on a connection. Raises TransportError to reject the peer."""
+"""A check of a connection's peer, which raises TransportError to reject it.
+
+It receives a function that starts Cache.Stream on the connection.
+"""
 
 
 class Patience(NamedTuple):
     """How long a channel waits for its peer.
 
     Attributes:
-        connect_s: for TCP and TLS at each IP address, and again for HTTP/2.
-        ping_s: for the answer to a ping.
-        silence_s: before it sends a ping. If it is infinite, TCP sends no keepalives either.
+        connect_s: The timeout for TCP and TLS at each IP address, and again for HTTP/2.
+        ping_s: The timeout for the answer to a ping.
+        silence_s: How long the peer may be silent before it is pinged. If this is infinite, TCP sends no
+            keepalives either.
     """
 
     connect_s: float
@@ -72,7 +76,7 @@ class Patience(NamedTuple):
 
 
 class _PlainHeaders:
-    """Takes the place of the encoder of `h2`, which writes every header to the log, also the API token.
+    """Replaces the header encoder of `h2`, which logs every header, including the API token.
 
     It sends literals that are never indexed (RFC 7541, 6.2.3), which also takes less time than compressing.
     """
@@ -109,7 +113,7 @@ class _Http2(H2Connection):
 
 
 class PythonChannel:
-    """See the module docstring. It connects when a call needs it."""
+    """A pure-Python gRPC channel to one address, which connects when a call needs it."""
 
     def __init__(
         self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
@@ -121,7 +125,7 @@ class PythonChannel:
         self._retired: list[_Connection] = []  # they finish their calls
 
     def is_stuck(self) -> bool:
-        """Never: each attempt to connect looks the name up again."""
+        """Returns False, because each connection attempt resolves the name again."""
         return False
 
     def _open(self) -> _Connection:
@@ -186,9 +190,10 @@ class PythonChannel:
 
 
 async def _close(connections: list[_Connection], grace_s: float) -> None:
-    """Ends them when their calls have ended, after `grace_s`, or when it is cancelled.
+    """Closes the connections once their calls have ended, after `grace_s`, or on cancellation.
 
-    It starts no task for each: one that is cancelled before its first step runs no `finally`.
+    It does not start a task for each connection, because a task that is cancelled before its first step never
+    runs its `finally` block.
     """
     try:
         if grace_s:
@@ -203,16 +208,16 @@ async def _close(connections: list[_Connection], grace_s: float) -> None:
 
 
 class _Connection(asyncio.Protocol):
-    """One attempt to connect, and the connection that comes of it.
+    """One connection attempt, and the connection that results from it.
 
     Attributes:
-        calls: all that have not ended.
-        streams: those that have begun, by the number of their HTTP/2 stream.
-        waiting: those that wait for a stream, the oldest first.
-        check: what the peer has yet to pass; None: it takes all calls.
-        failure: why it has ended; empty: it has not.
-        cause: the exception behind that, if there is one.
-        replace_at: from then on new calls need another connection.
+        calls: All calls that have not ended.
+        streams: The calls that have begun, by HTTP/2 stream id.
+        waiting: The calls that are waiting for a stream, oldest first.
+        check: The check that the peer has yet to pass, or None if the connection accepts all calls.
+        failure: Why the connection has ended, or "" if it has not.
+        cause: The exception behind the failure, if there is one.
+        replace_at: The time from which new calls need another connection.
     """
 
     def __init__(
@@ -278,7 +283,7 @@ class _Connection(asyncio.Protocol):
         ]
 
     async def attempt_ended(self) -> None:
-        """Waits until it is ready or has failed."""
+        """Waits until the connection is ready or has failed."""
         await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
 
     @property
@@ -288,7 +293,7 @@ class _Connection(asyncio.Protocol):
         return was_closed and self._race.alpn == "h2" and self._race.winner is None
 
     async def diagnose(self) -> str:
-        """Why TLS has prevented this connection; '': it has not."""
+        """Returns why TLS prevented this connection, or "" if TLS was not the cause."""
         if self.state is not ChannelConnectivity.TRANSIENT_FAILURE or self._address.startswith("unix:"):
             return ""
         if isinstance(self.cause, ssl.SSLError):
@@ -317,7 +322,10 @@ class _Connection(asyncio.Protocol):
             self._ping_timer = self._loop.call_later(self._patience.ping_s, self._keep_alive, now)
 
     def _retire(self, last_stream: int) -> None:
-        """After a GOAWAY. The peer has not looked at later streams, and finishes the others."""
+        """Handles a GOAWAY by refusing the calls after `last_stream`, which the peer has not processed.
+
+        The peer finishes the other calls.
+        """
         self.replace_at = 0.0
         has_served = bool(last_stream and self.h2.highest_outbound_stream_id)  # or calls could move for ever
         self.waiting.clear()
@@ -354,14 +362,14 @@ class _Connection(asyncio.Protocol):
             self.trust()
 
     def trust(self) -> None:
-        """Ends the need for a check, because the peer has identified itself."""
+        """Marks the peer as identified, and releases the calls that were waiting for the check."""
         self.check = None
         self.waiting.update(self._unchecked)
         self._unchecked.clear()
         self.admit()
 
     def admit(self) -> None:
-        """Begins waiting calls, as far as the peer allows. Only those are woken."""
+        """Starts as many waiting calls as the peer allows, without waking the others."""
         while (
             self.waiting
             and self.state is ChannelConnectivity.READY
@@ -383,7 +391,7 @@ class _Connection(asyncio.Protocol):
             with contextlib.suppress(ProtocolError):  # both sides have ended it
                 self.h2.reset_stream(call.stream, ErrorCodes.CANCEL)
             self.flush()
-            self._loop.call_soon(self.admit)  # not among events: the next may be a GOAWAY
+            self._loop.call_soon(self.admit)  # deferred, because the next event may be a GOAWAY
         if call.stream > STREAM_MAX:
             self.replace_at = 0.0
         if not (self.calls or self.replace_at):
@@ -399,7 +407,7 @@ class _Connection(asyncio.Protocol):
             self._end("idle")
 
     async def calls_ended(self) -> None:
-        """Waits until it has no calls."""
+        """Waits until the connection has no calls."""
         await self.until(lambda: not self.calls)
 
     def _end(self, why: str, cause: BaseException | None = None) -> None:
@@ -497,7 +505,7 @@ class _Call:
             self.fail(connection.failure, connection.cause)
 
     def begin(self) -> None:
-        """Takes a stream. Its headers leave with the next bytes of the connection."""
+        """Allocates a stream for the call. Its headers are sent with the connection's next bytes."""
         self.was_sent = True
         self.stream = self._connection.h2.get_next_available_stream_id()
         self._connection.streams[self.stream] = self
@@ -524,7 +532,7 @@ class _Call:
             raise self._problem or TransportError(StatusCode.UNAVAILABLE, "the node has ended the call")
 
     async def read(self) -> object:
-        """The next message, or EOF."""
+        """Returns the next message, or EOF."""
         if self._request is not None:
             request, self._request = self._request, None
             await self.write(request, is_last=True)
@@ -549,7 +557,10 @@ class _Call:
             yield message
 
     async def all_responses(self) -> list[bytes] | None:
-        """None: the peer has retired the connection before looking at the call, which may move to another."""
+        """Returns all responses, or None if the call should be repeated on another connection.
+
+        That happens if the peer retired the connection before processing the call.
+        """
         try:
             return [response async for response in self]
         except TransportError:
@@ -581,7 +592,10 @@ class _Call:
             self.fail(f"the node has reset the call: {event.error_code!r}")
 
     def refuse(self, why: str, *, may_move: bool = False) -> None:
-        """The peer says that it has not looked at the call. That cannot be if it has begun to answer."""
+        """Fails a call that the peer claims not to have processed.
+
+        The call counts as unsent, unless the peer has already begun to answer it.
+        """
         if not self._received_headers:
             self.was_sent = False
             self._may_move = may_move
@@ -610,13 +624,13 @@ class _Call:
 
 
 def trust_connection_of(call: object) -> None:
-    """Spares the connection of a Cache.Stream its check, because the caller has accepted the welcome."""
+    """Skips the check of a Cache.Stream's connection, because the caller has accepted the welcome."""
     if isinstance(call, _Call):
         call._connection.trust()
 
 
 def _status(headers: dict[bytes, bytes]) -> TransportError | None:
-    """The failure that the headers and trailers of a response report, if any."""
+    """Returns the failure that the headers and trailers of a response report, if any."""
     code = _CODES.get(headers.get(b"grpc-status", b""))
     if code is None:
         status = headers.get(b":status", b"").decode(errors="replace")

@@ -1,10 +1,11 @@
-"""Which certificates a list of revocations shuts out. Nodes and the command line must agree on it.
+"""Decides which certificates a revocation list covers. Nodes and the command line must agree.
 
-A certificate is named by its key, and by its *issue*: a hash of its names, `@`, and the second from which it
-is valid. So a revocation can reach the earlier certificates of a name, whose keys are no longer known.
+A certificate is identified by its key, and by its *issue*: a hash of its names, `@`, and the second from
+which it is valid. A revocation can therefore cover the earlier certificates of a name, whose keys are no
+longer known.
 
-A CA renews without asking a cluster. So a renewed certificate lists its *renewals*, and is shut out if one of
-them replaced a key that was already revoked.
+A CA renews certificates without asking a cluster. A renewed certificate therefore lists its *renewals*, and
+is rejected if one of them replaced a key that was already revoked.
 """
 
 from __future__ import annotations
@@ -22,18 +23,22 @@ _SHORT_KEY = 16
 
 
 def renewal(key: str, at_ms: int) -> str:
-    """Records that a certificate with this key was renewed at this time."""
+    """Returns the text that records the renewal of a certificate with this key at this time."""
     return f"{key[:_SHORT_KEY]}/{at_ms}"
 
 
 def keys_of(chain: Sequence[Fields]) -> tuple[str, ...]:
-    """The key of a certificate, those of its CAs, its renewals, and last its issue."""
+    """Returns a certificate's key, the keys of its CAs, its renewals, and finally its issue."""
     own = chain[0]
     return (*(each.key for each in chain), *own.renewals, f"{own.names}@{max(0, int(own.valid_from))}")
 
 
 class Revoked:
-    """keys: of all revocations. The key of one decides what it shuts out."""
+    """An index of revocations.
+
+    Attributes:
+        keys: The keys of all revocations. A revocation's key determines what it covers.
+    """
 
     def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
         self.keys: set[str] = set()
@@ -49,7 +54,10 @@ class Revoked:
         return len(self.keys)
 
     def find(self, keys: Sequence[str]) -> str:
-        """The key of a revocation that shuts out a certificate; empty: none does. keys: see `keys_of`."""
+        """Returns the key of a revocation that covers a certificate, or "" if none does.
+
+        `keys` is the certificate's result from `keys_of`.
+        """
         if found := self.keys.intersection(keys):
             return min(found)
         for short_key, _, at_ms in (key.partition("/") for key in keys if "/" in key):

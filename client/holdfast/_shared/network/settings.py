@@ -1,4 +1,4 @@
-"""`holdfast.Tls`: which files a client uses for TLS. Reads none of them."""
+"""Defines `holdfast.Tls`, which names a client's TLS files without reading them."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ class Tls(NamedTuple):
     """The TLS settings of a client. The files are PEM, and are read again for each new connection.
 
     Attributes:
-        ca: file with the CAs that sign the nodes' certificates. None: those of the system.
-        cert: file with this client's certificate, followed by any intermediate ones. None: it has none.
-        key: file with the private key of `cert`. None: it is in `cert`.
-        server_name: the name that every node's certificate must have. None: the host of the node's address.
+        ca: The file with the CAs that sign the nodes' certificates. Defaults to the system's CAs.
+        cert: The file with this client's certificate, followed by any intermediate certificates. By default
+            the client presents no certificate.
+        key: The file with the private key for `cert`. By default the key is read from `cert`.
+        server_name: The name that every node's certificate must have. Defaults to the host in the node's
+            address.
     """
 
     ca: str | os.PathLike[str] | None = None
@@ -37,12 +39,12 @@ class Tls(NamedTuple):
 
 
 def from_environment() -> Tls | None:
-    """From the variables. None: none of them is set."""
+    """Returns the TLS settings from the environment variables, or None if none of them is set."""
     found = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
     return found if any(found) else None
 
 
 def token_from_environment() -> str | Path:
-    """The API token that the variables give, or its file; '' if they give none."""
+    """Returns the API token or token file from the environment, or "" if neither is set."""
     file = os.environ.get("HOLDFAST_TOKEN_FILE")
     return os.environ.get("HOLDFAST_TOKEN") or (Path(file) if file else "")

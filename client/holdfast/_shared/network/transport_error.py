@@ -31,10 +31,11 @@ class TransportError(Exception):
     """A call has ended with a status other than OK. `error_of` converts it before it reaches a user.
 
     Attributes:
-        details: for people. Peers and libraries word it as they like, so it decides nothing.
-        trailers: the binary trailers of the response.
-        cause: the exception that prevented or ended the connection, if there is one.
-        was_sent: whether the peer may have acted on the request.
+        details: A message for people. Peers and libraries word it as they like, so no decision may depend on
+            it.
+        trailers: The binary trailers of the response.
+        cause: The exception that prevented or ended the connection, if there is one.
+        was_sent: Whether the peer may have acted on the request.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class TransportError(Exception):
 
     @classmethod
     def from_grpcio(cls, failure: aio.AioRpcError) -> Self:
-        """The failure of a call that grpcio was given. grpcio does not tell whether it has sent one."""
+        """Converts a grpcio error. The call counts as sent, because grpcio does not say whether it was."""
         metadata: Any = failure.trailing_metadata() or ()
         trailers = {name: value for name, value in metadata if isinstance(value, bytes)}
         return cls(failure.code(), failure.details() or "", trailers=trailers, cause=failure)
@@ -71,14 +72,14 @@ class TransportError(Exception):
 
     @property
     def node_error(self) -> HoldfastError | None:
-        """The error that a node has attached. None: there is none that can be read."""
+        """The error that a node has attached, or None if there is no readable one."""
         try:
             return wire.failure(types_pb2.Error.FromString(self.trailers[wire.ERROR_METADATA]))
         except (KeyError, DecodeError, ValueError):
             return None
 
     def proxy_denial(self, address: str, *, is_write: bool = False) -> HoldfastError | None:
-        """The error if access is denied without a node's error, as by a proxy's 401 or 403.
+        """Returns an error if access was denied without a node's error, as by a proxy's 401 or 403.
 
         A proxy may also end a call that it has passed on, so a write stays in doubt.
         """
@@ -98,14 +99,17 @@ def error_of(
     if_lost: Reason = Reason.STOPPED,
     trusts_status: bool = False,
 ) -> HoldfastError:
-    """The node's own error, if it has sent one. Otherwise a write that was sent has an unknown outcome.
+    """Converts a transport failure to the error that the caller should see.
+
+    That is the node's own error if it sent one. Otherwise, a write that was sent has an unknown outcome.
 
     Args:
-        failure: of one attempt.
-        address: the node that was called.
-        is_write: whether the call can have an effect.
-        if_lost: the reason for a write whose answer was lost before its deadline.
-        trusts_status: whether a status such as INVALID_ARGUMENT is a refusal even without a node's error.
+        failure: The failure of one attempt.
+        address: The node that was called.
+        is_write: Whether the call can have an effect.
+        if_lost: The reason to report for a write whose response was lost before its deadline.
+        trusts_status: Whether a status such as INVALID_ARGUMENT counts as a refusal even without a node's
+            error.
     """
     if failure.lacks_method:
         message = f"{address} runs an earlier release, which lacks this method: upgrade the cluster"
@@ -122,7 +126,7 @@ def error_of(
 
 
 def describe(problem: BaseException) -> str:
-    """A short description of whatever has ended a call or a connection."""
+    """Returns a short description of the exception that ended a call or a connection."""
     if isinstance(problem, TransportError):
         return str(problem)
     return f"{type(problem).__name__}: {problem}" if str(problem) else type(problem).__name__

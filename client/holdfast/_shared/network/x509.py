@@ -27,14 +27,14 @@ _SERVER_AND_CLIENT: Final = {bytes.fromhex("2b06010505070301"), bytes.fromhex("2
 
 
 class Fields(NamedTuple):
-    """Of one certificate. Times are seconds since 1970, names are encoded.
+    """The fields of one certificate. Times are in seconds since 1970, and names are DER-encoded.
 
     Attributes:
-        key: the SHA-256 of its public key (SubjectPublicKeyInfo), in hex.
-        can_sign, has_both_usages: it permits digitalSignature; serverAuth and clientAuth. It does if it lacks
-            the extension.
-        names: a hash of its subject and its alternative names, in hex. A renewal keeps it.
-        renewals: the latest ones that have led to it, see `revoked.renewal`.
+        key: The SHA-256 of the public key (SubjectPublicKeyInfo), in hex.
+        can_sign: Whether the certificate permits digitalSignature, or has no key usage extension.
+        has_both_usages: Whether it permits serverAuth and clientAuth, or has no extended key usage extension.
+        names: A hash of the subject and the alternative names, in hex. A renewal preserves it.
+        renewals: The latest renewals that led to this certificate, in the form of `revoked.renewal`.
     """
 
     key: str
@@ -55,7 +55,7 @@ class _Value(NamedTuple):
 
 
 def fields_of(der: bytes) -> Fields:
-    """Raises ValueError if it is no certificate in DER."""
+    """Parses a DER certificate. Raises ValueError if the bytes are not one."""
     try:
         values = _inside(_inside(der)[0].encoded)
         _, _, issuer, validity, subject, key, *rest = values[values[0].tag == _VERSION :]
@@ -78,7 +78,7 @@ def fields_of(der: bytes) -> Fields:
 
 
 def fields_in(pem: bytes) -> Iterator[tuple[bytes, Fields]]:
-    """The text and the fields of each readable certificate in a file."""
+    """Yields the text and the fields of each readable certificate in a PEM file."""
     for block in _BLOCK.finditer(pem):
         with contextlib.suppress(ValueError):
             yield block[0], fields_of(base64.b64decode(block[1]))

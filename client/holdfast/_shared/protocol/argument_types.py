@@ -21,12 +21,12 @@ SHOWN_MAX: Final = 32
 
 
 def invalid(field: str, message: str) -> HoldfastError:
-    """The error for an argument outside its bounds. `field` is its name."""
+    """Returns the error for an argument, named `field`, that is outside its bounds."""
     return error(Reason.INVALID, f"{field}: {message}", field=field)
 
 
 def wrong_type(field: str, wanted: str, given: object, instead: str = "") -> InvalidTypeError:
-    """The error for an argument of the wrong type. instead: what to write."""
+    """Returns the error for an argument of the wrong type. `instead` suggests what to write."""
     advice = f": write {instead}" if instead else ""
     return InvalidTypeError(
         Reason.INVALID, f"{field}: must be {wanted}, not {named(given)}{advice}", field=field
@@ -34,7 +34,7 @@ def wrong_type(field: str, wanted: str, given: object, instead: str = "") -> Inv
 
 
 def named(given: object) -> str:
-    """The name of a value's type, for messages."""
+    """Returns the name of a value's type, for messages."""
     kind = type(given)
     return "None" if given is None else kind.__qualname__
 
@@ -58,7 +58,7 @@ def octets(given: object, field: str) -> bytes:
 
 
 def _as_text(given: object) -> str:
-    """How to convert a value to text, as code."""
+    """Suggests code that would convert the value to text."""
     if given is None:
         return ""
     if isinstance(given, Enum):
@@ -74,7 +74,7 @@ def _as_text(given: object) -> str:
 
 
 def whole(given: object, field: str) -> int:
-    """A whole number, also of other integer types such as numpy's. bool is refused."""
+    """Validates an integer and returns it as an int. Types like numpy's are accepted, but not bool."""
     if type(given) is int:
         return given
     if isinstance(given, Integral) and not isinstance(given, bool):
@@ -83,7 +83,7 @@ def whole(given: object, field: str) -> int:
 
 
 def real(given: object, field: str) -> float:
-    """A finite number. bool is refused."""
+    """Validates a finite number and returns it as a float. A bool is refused."""
     if isinstance(given, bool | complex) or not isinstance(given, Number):
         raise wrong_type(field, "a number", given, _as_number("float", given))
     try:
@@ -107,7 +107,7 @@ def _as_number(kind: str, given: object) -> str:
 
 
 def text(given: object, field: str) -> str:
-    """A str that can be encoded as UTF-8."""
+    """Checks that the value is a str that can be encoded as UTF-8, and returns it."""
     if not isinstance(given, str):
         raise wrong_type(field, "str", given)
     try:
@@ -122,7 +122,7 @@ def _half_character(exc: UnicodeEncodeError) -> str:
 
 
 def flag(given: object, field: str) -> bool:
-    """True or False. Anything else is a mistake: "false" would count as True."""
+    """Checks that the value is a bool, and returns it. A string like "false" would count as True."""
     if not isinstance(given, bool):
         raise wrong_type(field, "True or False", given)
     return given

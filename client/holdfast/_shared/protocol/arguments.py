@@ -1,5 +1,4 @@
-"""Checks the arguments of operations before anything is sent: keys, values, times to live, ranges,
-transactions.
+"""Checks keys, values, TTLs, ranges and transactions before anything is sent.
 
 Invariant: a value that passes is inside the bounds documented in the protos, so a typing mistake costs no
 round trip. The node checks again, and its answer counts.
@@ -49,7 +48,10 @@ def value_bytes(value: str | bytes, field: str = "value") -> bytes:
 
 
 def ttl_in_ms(ttl_ms: int | None, ttl: float | timedelta | None, field: str = "ttl_ms") -> int:
-    """The time to live in ms, given in ms, or in seconds or as a timedelta. 0: the key does not expire."""
+    """Validates a TTL given in ms, in seconds or as a timedelta, and returns it in ms.
+
+    A result of 0 means that the key does not expire.
+    """
     if ttl is not None:
         if ttl_ms is not None:
             raise invalid(field, "give ttl_ms or ttl, not both")
@@ -65,7 +67,7 @@ def ttl_in_ms(ttl_ms: int | None, ttl: float | timedelta | None, field: str = "t
 def key_range(
     prefix: str | bytes | None = None, start: str | bytes | None = None, end: str | bytes | None = None
 ) -> KeyRange:
-    """The keys that start with `prefix`, or [start, end). No argument: all keys."""
+    """Returns the range of keys with `prefix`, or [start, end), or all keys if nothing is given."""
     if prefix is not None:
         if start is not None or end is not None:
             raise invalid("range.prefix", "give a prefix, or start and end, not both")
@@ -84,7 +86,7 @@ def _bound(bound: str | bytes | None, field: str) -> bytes:
 
 
 def checked_level(level: int) -> Level:
-    """A level, given as a `Level` or as its number."""
+    """Validates a read level, given as a `Level` or as its number, and returns the `Level`."""
     if type(level) is Level:
         return level
     names = [f"Level.{known.name}" for known in Level]
@@ -98,7 +100,7 @@ def checked_level(level: int) -> Level:
 
 
 def checked_bound(level: Level, bound_ms: int | None, or_linearizable: bool) -> int:
-    """The greatest age of a BOUNDED read in ms. 0 for other levels, which take no bound."""
+    """Validates and returns the maximum age of a BOUNDED read in ms, or 0 for other levels."""
     if level is not Level.BOUNDED:
         if bound_ms is not None or or_linearizable:
             field = "or_linearizable" if bound_ms is None else "bound_ms"
@@ -113,7 +115,7 @@ def checked_bound(level: Level, bound_ms: int | None, or_linearizable: bool) -> 
 
 
 def checked_timeout(timeout_s: float) -> float:
-    """A timeout in seconds, within its bounds."""
+    """Validates a timeout in seconds, and returns it as a float."""
     if type(timeout_s) is float and 0 < timeout_s <= TIMEOUT_S_MAX:
         return timeout_s
     if isinstance(timeout_s, timedelta):
@@ -136,7 +138,7 @@ def check_put_conditions(if_revision: int | None, if_absent: bool, if_present: b
 
 
 def checked_revision(field: str, revision: int) -> int:
-    """A key's revision; 0 means that the key does not exist."""
+    """Validates and returns a key's revision, where 0 means that the key does not exist."""
     number = whole(revision, field)
     if not 0 <= number <= REVISION_MAX:
         raise invalid(field, f"a revision must be 0 to 2^64 - 1, not {number}")
@@ -150,8 +152,9 @@ def check_int64(field: str, number: int | None) -> None:
 
 
 def check_addition(field: str, by: int, initial: int, minimum: int | None, maximum: int | None) -> None:
-    """Checks the numbers of an increment. Only the bounds may be None: for `by` and `initial` it would
-    mean 0.
+    """Checks the numbers of an increment.
+
+    Only the bounds may be None, because for `by` and `initial` None would silently mean 0.
     """
     for name, number in (("by", by), ("initial", initial)):
         check_int64(f"{field}.{name}", whole(number, f"{field}.{name}"))
@@ -160,27 +163,27 @@ def check_addition(field: str, by: int, initial: int, minimum: int | None, maxim
 
 
 def checked_namespace(namespace: str) -> str:
-    """The name of a namespace."""
+    """Validates and returns the name of a namespace."""
     check_name(text(namespace, "namespace"), "namespace")
     return namespace
 
 
 def check_name(name: str, field: str, what: str = "name") -> None:
-    """For a name with the syntax of a namespace's name."""
+    """Checks that a name follows the syntax of namespace names."""
     if not NAMESPACE.match(name):
         allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
         raise invalid(field, f"{name[:200]!r} is not a valid {what}: use {allowed}")
 
 
 def session_token(token: bytes) -> bytes:
-    """The token of a session, as `Client.token` returns it."""
+    """Checks that a session token is bytes, as `Client.token` returns it, and returns the token."""
     if not isinstance(token, bytes | bytearray | memoryview):
         raise wrong_type("token", "the bytes of `client.token`", token)
     return bytes(token)
 
 
 def watch_points(points: WatchPoint | Iterable[WatchPoint]) -> tuple[WatchPoint, ...]:
-    """One point or several, as `Watch.points` returns them."""
+    """Validates one or several points from `Watch.points`, and returns them as a tuple."""
     if isinstance(points, WatchPoint):
         return (points,)
     found = tuple(points) if isinstance(points, Iterable) else (points,)
@@ -192,8 +195,9 @@ def watch_points(points: WatchPoint | Iterable[WatchPoint]) -> tuple[WatchPoint,
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """A condition of a transaction. Create it with `Compare.revision`, `Compare.exists` or
-    `Compare.absent`.
+    """A condition of a transaction.
+
+    Create it with `Compare.revision`, `Compare.exists` or `Compare.absent`.
     """
 
     key: bytes
@@ -202,18 +206,18 @@ class Compare:
 
     @classmethod
     def revision(cls, key: str | bytes, revision: int) -> Compare:
-        """The key has exactly this revision; 0: the key does not exist."""
+        """Requires the key to have exactly this revision. Revision 0 requires that it does not exist."""
         number = checked_revision("txn.compares.revision", revision)
         return cls(key_bytes(key, "txn.compares.key"), revision_is=number)
 
     @classmethod
     def exists(cls, key: str | bytes) -> Compare:
-        """The key exists."""
+        """Requires the key to exist."""
         return cls(key_bytes(key, "txn.compares.key"), exists_is=True)
 
     @classmethod
     def absent(cls, key: str | bytes) -> Compare:
-        """The key does not exist."""
+        """Requires the key not to exist."""
         return cls(key_bytes(key, "txn.compares.key"), exists_is=False)
 
 
@@ -279,7 +283,7 @@ class Step:
 
     @classmethod
     def remove(cls, key: str | bytes, *, if_revision: int | None = None) -> Step:
-        """Deletes the key, and with write-behind its row. Needs feature level 4."""
+        """Deletes the key and, with write-behind, its database row. Requires feature level 4."""
         check_put_conditions(if_revision, False, False)
         return cls("remove", key_bytes(key, "txn.key"), if_revision=if_revision)
 
@@ -330,7 +334,7 @@ def txn_parts(field: str, given: Iterable[Part], kind: type[Part]) -> tuple[Part
 
 
 def check_txn_size(compares: int, steps: int, size_bytes: int) -> None:
-    """Checks a transaction against the limits of nodes. size_bytes: of its encoded form."""
+    """Checks a transaction against the nodes' limits. `size_bytes` is its encoded size."""
     if not compares and not steps:
         raise invalid("txn", "is empty: give at least one compare or step")
     for field, what, count, most in (

@@ -13,9 +13,9 @@ class Rpc(NamedTuple):
     """A method of a service.
 
     Attributes:
-        name: such as GetMap.
-        path: such as /holdfast.v1.Placement/GetMap.
-        response: the class of its response.
+        name: The method's name, such as GetMap.
+        path: The full path, such as /holdfast.v1.Placement/GetMap.
+        response: The class of the response.
     """
 
     name: str
@@ -24,7 +24,7 @@ class Rpc(NamedTuple):
 
 
 def rpc_of(request: Message | type[Message]) -> Rpc:
-    """The one method that takes this request."""
+    """Returns the method that takes this type of request."""
     return _rpc_of(request.DESCRIPTOR)
 
 

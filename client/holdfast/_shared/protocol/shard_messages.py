@@ -12,25 +12,23 @@ from holdfast.v1 import cache_pb2, types_pb2
 
 
 def units_message(units: Units) -> types_pb2.Units:
-    """The message of a hashed namespace's units. Other namespaces have none."""
+    """Converts a hashed namespace's units to protobuf. Other namespaces have no such message."""
     assert units.hashed, "only hashed namespaces have a message"
     return types_pb2.Units(parts=units.parts, separator=units.separator)
 
 
 def units_of(message: types_pb2.Units) -> Units:
-    """The units in a message. Raises ValueError."""
+    """Converts units from protobuf. Raises ValueError if they are invalid."""
     if len(message.separator) != 1:
         raise ValueError(f"the separator of a unit must be one byte, not {message.separator!r}")
     return Units(message.parts, message.separator, hashed=True)
 
 
 def replica_message(replica: Replica) -> types_pb2.Replica:
-    """The message of a replica."""
     return types_pb2.Replica(node=replica.node, address=replica.address)
 
 
 def shard_message(shard: Shard) -> types_pb2.Shard:
-    """The message of a map entry."""
     return types_pb2.Shard(
         namespace=shard.namespace,
         start=shard.range.start,
@@ -44,7 +42,7 @@ def shard_message(shard: Shard) -> types_pb2.Shard:
 
 
 def shard_of(message: types_pb2.Shard) -> Shard:
-    """The map entry in a message. Raises ValueError."""
+    """Converts a map entry from protobuf. Raises ValueError if it is invalid."""
     return Shard(
         message.namespace,
         KeyRange(message.start, message.end),
@@ -57,11 +55,11 @@ def shard_of(message: types_pb2.Shard) -> Shard:
 
 
 def map_message(shards: ShardMap, namespace: str = "") -> cache_pb2.ShardMap:
-    """The message of the map, or of one namespace of it."""
+    """Converts the map, or one namespace of it, to protobuf."""
     chosen = (shard for shard in shards.shards if not namespace or shard.namespace == namespace)
     return cache_pb2.ShardMap(epoch=shards.epoch, shards=map(shard_message, chosen))
 
 
 def map_of(message: cache_pb2.ShardMap) -> ShardMap:
-    """The map in a message. Raises ValueError if it has gaps or overlaps."""
+    """Converts a map from protobuf. Raises ValueError if it has gaps or overlaps."""
     return ShardMap(message.epoch, map(shard_of, message.shards))

@@ -1,4 +1,4 @@
-"""Encodes operations and frames as protobuf, and decodes what nodes send. The only such place in the SDK.
+"""Encodes the SDK's operations and frames as protobuf, and decodes what nodes send.
 
 The encoders on the hot path (`operation`, `put`, `get`) write protobuf's wire format by hand: 0.9 us instead
 of 2.9 us for building messages. Invariant: the generated classes parse what they write as the intended
@@ -46,9 +46,9 @@ TAG_GET, TAG_PUT, TAG_DELETE, TAG_CAS = b"\x42", b"\x4a", b"\x52", b"\x5a"
 TAG_INCREMENT, TAG_TOUCH, TAG_SCAN, TAG_TXN = b"\x62", b"\x6a", b"\x72", b"\x7a"
 
 Kind = bytes | tuple[bytes, int]
-"""What an operation does: Operation.kind, or value and ttl_ms of a put without conditions.
+"""What an operation does: an encoded Operation.kind, or (value, ttl_ms) for an unconditional put.
 
-Such a put is encoded when it is sent, because it may become a row of a PutMany.
+Such a put is encoded only when it is sent, because it may become part of a PutMany.
 """
 COLUMNS_LEVEL = 3
 """The feature level of GetMany, PutMany and WatchProbe."""
@@ -61,8 +61,9 @@ GOODBYE = StreamResponse(goodbye=True).SerializeToString()
 
 
 def operation(sequence: int, key: bytes, not_after: bytes, kind: bytes) -> bytes:
-    """An entry of StreamRequest.operations. `not_after` comes from the function of that name; empty for
-    reads.
+    """Encodes an entry of StreamRequest.operations.
+
+    `not_after` is the result of the function of that name, or empty for a read.
     """
     number = varint(sequence)
     if key:
@@ -74,42 +75,48 @@ def operation(sequence: int, key: bytes, not_after: bytes, kind: bytes) -> bytes
 
 
 def encoded(kind: Kind) -> bytes:
-    """Operation.kind."""
+    """Returns the encoded Operation.kind, encoding a deferred put if necessary."""
     return kind if isinstance(kind, bytes) else unconditional_put(*kind)
 
 
 def kind_name(kind: Kind) -> str:
-    """The name of its field in Operation."""
+    """Returns the name of the kind's field in Operation."""
     return (
         OperationMessage.DESCRIPTOR.fields_by_number[kind[0] >> 3].name if isinstance(kind, bytes) else "put"
     )
 
 
 def trace_headers(parent: bytes) -> dict[str, bytes]:
-    """parent: empty, or a traceparent that a space and a tracestate may follow."""
+    """Splits a traceparent, optionally followed by a space and a tracestate, into headers.
+
+    Empty input gives no headers.
+    """
     return dict(zip(("traceparent", "tracestate"), parent.split(maxsplit=1), strict=False))
 
 
 def traces(found: Iterable[tuple[int, bytes]]) -> bytes:
-    """StreamRequest.traces, to append to a frame. found: sequences, each with a traceparent."""
+    """Encodes (sequence, traceparent) pairs as StreamRequest.traces, to be appended to a frame."""
     listed = [pb.OperationTrace(sequence=sequence, **trace_headers(parent)) for sequence, parent in found]
     return StreamRequest(traces=listed).SerializeToString()
 
 
 def size_of(kind: Kind) -> int:
-    """About how many bytes it takes in a frame."""
+    """Returns roughly how many bytes the operation takes in a frame."""
     return len(kind if isinstance(kind, bytes) else kind[0])
 
 
 def get_many(keys: Sequence[bytes], get: bytes) -> bytes:
-    """Operation.get_many. get: Operation.get, which has the same number in GetMany."""
+    """Encodes Operation.get_many.
+
+    `get` is an encoded Operation.get, whose field number is the same in GetMany.
+    """
     return _kind(b"\x82\x01", pb.GetMany(keys=keys).SerializeToString() + get)
 
 
 def put_many(
     keys: Sequence[bytes], puts: Sequence[Kind], sequences: Sequence[int], not_afters: Sequence[int]
 ) -> bytes:
-    """Operation.put_many."""
+    """Encodes Operation.put_many."""
     values, ttls = zip(*puts, strict=True)
     body = pb.PutMany(
         keys=keys,
@@ -122,7 +129,7 @@ def put_many(
 
 
 def not_after(stamp_ms: int) -> bytes:
-    """The field Operation.not_after_ms."""
+    """Encodes the field Operation.not_after_ms."""
     return b"\x18" + varint(stamp_ms)
 
 
@@ -131,7 +138,7 @@ def _kind(tag: bytes, body: bytes) -> bytes:
 
 
 def get(level: Level, bound_ms: int = 0, or_linearizable: bool = False) -> bytes:
-    """Operation.get."""
+    """Encodes Operation.get."""
     if level is Level.LINEARIZABLE:
         return b"\x42\x00"
     body = pb.Get(level=_level(level), bound_ms=bound_ms, or_linearizable=or_linearizable)
@@ -139,7 +146,7 @@ def get(level: Level, bound_ms: int = 0, or_linearizable: bool = False) -> bytes
 
 
 def as_linearizable(kind: bytes) -> bytes:
-    """A read at level SESSION, changed to LINEARIZABLE."""
+    """Re-encodes a SESSION read at level LINEARIZABLE."""
     message = OperationMessage.FromString(kind)
     if message.HasField("get"):
         return b"\x42\x00"
@@ -148,7 +155,7 @@ def as_linearizable(kind: bytes) -> bytes:
 
 
 def as_cached(kind: Kind) -> bytes:
-    """A put, compare-and-set, increment or transaction, with the flag `cached` on what it writes."""
+    """Re-encodes a put, compare-and-set, increment or transaction with `cached` set on its writes."""
     message = OperationMessage.FromString(encoded(kind))
     if message.HasField("compare_and_set"):
         swap = message.compare_and_set
@@ -165,14 +172,14 @@ def as_cached(kind: Kind) -> bytes:
 
 
 def only_reads(kind: Kind) -> bool:
-    """Whether the operation is a transaction with only get steps, so that it has no effect."""
+    """Returns whether the operation is a transaction with only get steps, and so has no effect."""
     message = OperationMessage.FromString(encoded(kind))
     steps = (*message.txn.then, *message.txn.otherwise)
     return message.HasField("txn") and all(step.HasField("get") for step in steps)
 
 
 def plain_put(value: bytes) -> bytes:
-    """Operation.put without time to live or condition."""
+    """Encodes an Operation.put that has no TTL and no condition."""
     if not value:
         return b"\x4a\x00"
     size = varint(len(value))
@@ -180,7 +187,7 @@ def plain_put(value: bytes) -> bytes:
 
 
 def unconditional_put(value: bytes, ttl_ms: int) -> bytes:
-    """Operation.put without condition. ttl_ms 0: the key does not expire."""
+    """Encodes an Operation.put without a condition. If `ttl_ms` is 0, the key does not expire."""
     return put(value, ttl_ms, None, False, False, False) if ttl_ms else plain_put(value)
 
 
@@ -192,7 +199,7 @@ def put(
     if_present: bool,
     return_previous: bool,
 ) -> bytes:
-    """Operation.put."""
+    """Encodes Operation.put."""
     body = pb.Put(
         value=value,
         ttl_ms=ttl_ms,
@@ -205,30 +212,30 @@ def put(
 
 
 def delete(if_revision: int | None, return_previous: bool, *, removes: bool = False) -> bytes:
-    """Operation.delete of one key."""
+    """Encodes Operation.delete for one key."""
     body = pb.Delete(if_revision=if_revision, return_previous=return_previous, removes=removes)
     return _kind(TAG_DELETE, body.SerializeToString())
 
 
 def delete_range(keys: KeyRange, paged: bool, places: KeyRange | None = None) -> bytes:
-    """Operation.delete of a range."""
+    """Encodes Operation.delete for a range."""
     return _kind(TAG_DELETE, pb.Delete(range=_range(keys, places), paged=paged).SerializeToString())
 
 
 def compare_and_set(revision: int, value: bytes, ttl_ms: int) -> bytes:
-    """Operation.compare_and_set."""
+    """Encodes Operation.compare_and_set."""
     body = pb.CompareAndSet(revision=revision, value=value, ttl_ms=ttl_ms)
     return _kind(TAG_CAS, body.SerializeToString())
 
 
 def increment(by: int, initial: int, minimum: int | None, maximum: int | None, ttl_ms: int) -> bytes:
-    """Operation.increment."""
+    """Encodes Operation.increment."""
     body = pb.Increment(by=by, initial=initial, minimum=minimum, maximum=maximum, ttl_ms=ttl_ms)
     return _kind(TAG_INCREMENT, body.SerializeToString())
 
 
 def touch(ttl_ms: int) -> bytes:
-    """Operation.touch."""
+    """Encodes Operation.touch."""
     return _kind(TAG_TOUCH, pb.Touch(ttl_ms=ttl_ms).SerializeToString())
 
 
@@ -236,7 +243,7 @@ def scan(
     keys: KeyRange, limit: int, keys_only: bool, level: Level, bound_ms: int, or_linearizable: bool,
     places: KeyRange | None = None,
 ) -> bytes:  # fmt: skip
-    """Operation.scan."""
+    """Encodes Operation.scan."""
     body = pb.Scan(
         range=_range(keys, places),
         limit=limit,
@@ -249,13 +256,13 @@ def scan(
 
 
 def scanned_places(kind: Kind, *, is_hashed: bool) -> KeyRange:
-    """A range that contains the places which a scan reads."""
+    """Returns a range that contains all the places that a scan reads."""
     keys = OperationMessage.FromString(encoded(kind)).scan.range
     return KeyRange(keys.places.start, keys.places.end) if is_hashed else KeyRange(keys.start, keys.end)
 
 
 def txn(compares: Iterable[Compare], then: Iterable[Step], otherwise: Iterable[Step]) -> bytes:
-    """Operation.txn."""
+    """Encodes Operation.txn."""
     body = pb.Txn(
         compares=[_compare(compare) for compare in compares],
         then=[_step(step) for step in then],
@@ -265,14 +272,14 @@ def txn(compares: Iterable[Compare], then: Iterable[Step], otherwise: Iterable[S
 
 
 def renewal(namespace: str, key: bytes, revision: int, ttl_ms: int) -> bytes:
-    """The TxnRequest that restarts the time to live of a key, if it has this revision."""
+    """Encodes a TxnRequest that restarts a key's TTL if the key has this revision."""
     compare, step = Compare.revision(key, revision), Step.touch(key, ttl_ms=ttl_ms)
     body = pb.Txn(compares=[_compare(compare)], then=[_step(step)])
     return pb.TxnRequest(namespace=namespace, txn=body).SerializeToString()
 
 
 def renewed(data: bytes) -> tuple[bool, Token]:
-    """From its TxnResponse: whether it has succeeded, and its token."""
+    """Decodes the TxnResponse to a `renewal`, and returns whether it succeeded and its token."""
     response = pb.TxnResponse.FromString(data)
     return response.result.succeeded, token_from_bytes(response.header.token.SerializeToString())
 
@@ -318,7 +325,7 @@ def _step(step: Step) -> pb.TxnOperation:
 
 
 def _range(keys: KeyRange, places: KeyRange | None) -> pb.KeyRange:
-    """places: where the keys are, in a hashed namespace."""
+    """Builds a KeyRange message. In a hashed namespace, `places` says where the keys are."""
     message = pb.KeyRange(start=keys.start, end=keys.end)
     if places is not None:
         message.places.CopyFrom(pb.Places(start=places.start, end=places.end))
@@ -330,12 +337,12 @@ def _level(level: Level) -> types_pb2.Level.ValueType:
 
 
 def items(page: pb.ScanPage) -> tuple[Item, ...]:
-    """ScanPage.items."""
+    """Converts the items of a ScanPage to `Item` values."""
     return tuple(Item(i.key, i.value, i.revision, i.ttl_ms) for i in page.items)
 
 
 def step_result(result: Result) -> StepResult:
-    """An entry of TxnResult.results."""
+    """Converts an entry of TxnResult.results to a `StepResult`."""
     value = result.value if result.HasField("value") else None
     return StepResult(result.revision, value, result.number, result.ttl_ms, result.deleted)
 
@@ -344,7 +351,7 @@ def step_result(result: Result) -> StepResult:
 
 
 def hello(session: bytes, client: str) -> bytes:
-    """The first frame of a stream."""
+    """Encodes the first frame of a stream."""
     return StreamRequest(hello=pb.Hello(session=session, client=client[:128])).SerializeToString()
 
 
@@ -357,7 +364,7 @@ def frame(
     *,
     forward: bool = False,
 ) -> bytes:
-    """A StreamRequest with operations encoded by `operation`. token: serialized, or empty."""
+    """Joins operations encoded by `operation` into a StreamRequest. `token` is serialized, or empty."""
     tail = b"\x28" + varint(answered_below) + b"\x30" + varint(timeout_ms)
     if forward:
         tail += b"\x70\x01"
@@ -373,36 +380,36 @@ def frame(
 
 
 def shard(message: types_pb2.Shard) -> Shard:
-    """An entry of the shard map. Raises ValueError if it has no replicas."""
+    """Converts an entry of the shard map from protobuf. Raises ValueError if it has no replicas."""
     if not message.replicas:
         raise ValueError(f"shard {message.group} of namespace {message.namespace!r} has no replicas")
     return shard_of(message)
 
 
 def shard_map(message: pb.ShardMap) -> ShardMap:
-    """The shard map. Raises ValueError if it has gaps or overlaps."""
+    """Converts the shard map from protobuf. Raises ValueError if it has gaps or overlaps."""
     return ShardMap(message.epoch, [shard(entry) for entry in message.shards])
 
 
 def get_map_request() -> bytes:
-    """Placement.GetMap for all namespaces."""
+    """Encodes a Placement.GetMap request for all namespaces."""
     return placement_pb2.GetMapRequest().SerializeToString()
 
 
 def get_map_response(data: bytes) -> tuple[str, ShardMap]:
-    """Cluster id and map."""
+    """Decodes a GetMapResponse into the cluster id and the shard map."""
     message = placement_pb2.GetMapResponse.FromString(data)
     return message.cluster_id, shard_map(message.map)
 
 
 def evictions(data: bytes) -> dict[str, bool]:
-    """From a ListNamespacesResponse: whether each namespace evicts keys."""
+    """Decodes a ListNamespacesResponse, and returns whether each namespace evicts keys."""
     found = placement_pb2.ListNamespacesResponse.FromString(data).namespaces
     return {each.name: each.eviction != each.EVICTION_NOEVICT for each in found}
 
 
 def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
-    """The exception for a node's error."""
+    """Converts a node's error message to an exception."""
     try:
         reason = Reason(message.reason)
     except ValueError:  # from a newer node; the outcome is still valid
@@ -434,7 +441,7 @@ def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
 
 
 def token_entry(message: types_pb2.TokenEntry) -> TokenEntry:
-    """The token entry of an answer: what the session has seen by receiving it."""
+    """Converts a response's token entry, which says what the session has seen by receiving it."""
     return tuple.__new__(TokenEntry, (message.start, message.end, message.group, message.index))
 
 
@@ -475,7 +482,10 @@ def watch_start(
     with_token: bool = False,
     needs_majority: bool = False,
 ) -> bytes:
-    """A WatchRequest that starts a watch. It allows the node to pack responses; see `watch_responses`."""
+    """Encodes a WatchRequest that starts a watch.
+
+    It allows the node to pack responses; see `watch_responses`.
+    """
     start = pb.WatchStart(
         namespace=namespace,
         range=_range(keys, places),
@@ -498,23 +508,23 @@ def watch_start(
 
 
 def watch_cancel(watch: int) -> bytes:
-    """A WatchRequest that cancels a watch."""
+    """Encodes a WatchRequest that cancels a watch."""
     return pb.WatchRequest(watch=watch, cancel=pb.WatchCancel()).SerializeToString()
 
 
 def watch_probe(number: int) -> bytes:
-    """A WatchRequest that asks how fresh the watches are."""
+    """Encodes a WatchRequest that asks how fresh the watches are."""
     return pb.WatchRequest(probe=pb.WatchProbe(id=number)).SerializeToString()
 
 
 def watch_responses(data: bytes) -> tuple[WatchResponse, ...]:
-    """The responses that a node packed into one message, in order."""
+    """Decodes the responses that a node packed into one message, in order."""
     first = WatchResponse.FromString(data)
     return (first, *first.also)
 
 
 def watch_events(response: WatchResponse | pb.WatchPrefixResponse) -> list[Event]:
-    """The events of a response."""
+    """Converts the events of a watch response to `Event` values."""
     return [
         Event(
             EventKind(event.kind),

@@ -7,7 +7,7 @@ from typing import Final
 from holdfast._shared.status.problems import Problem
 
 CRITICAL, WARNING, NOTICE = "critical", "warning", "notice"
-"""As Finding.Severity in cluster.proto."""
+"""The severities, which match Finding.Severity in cluster.proto."""
 
 # Each table lists causes before their effects. Words in braces are fields of the problem.
 _CRITICAL: Final = {
@@ -184,20 +184,20 @@ _NOTICES: Final = {
     "leftover-data": "Delete the folder once you are sure that the cluster has all its data.",
 }
 ADVICE: Final = _CRITICAL | _WARNINGS | _NOTICES
-"""By kind, the most severe first."""
+"""The advice for each kind of problem, with the most severe kinds first."""
 _RANKS: Final = {kind: rank for rank, kind in enumerate(ADVICE)}
 
 
 def rank_of(problem: Problem) -> int:
-    """The key by which problems are listed."""
+    """Returns the sort key that lists problems by severity."""
     return _RANKS.get(problem.kind, len(_CRITICAL))
 
 
 def severity_of(problem: Problem) -> str:
-    """A kind that only a newer node knows is a warning."""
+    """Returns a problem's severity. A kind that only a newer node knows counts as a warning."""
     return CRITICAL if problem.kind in _CRITICAL else NOTICE if problem.kind in _NOTICES else WARNING
 
 
 def advice_for(problem: Problem) -> str:
-    """Commands are in backticks. Empty for an unknown kind."""
+    """Returns the advice for a problem, with commands in backticks, or "" for an unknown kind."""
     return ADVICE.get(problem.kind, "").format(**problem._asdict())

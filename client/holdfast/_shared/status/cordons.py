@@ -60,7 +60,10 @@ class Cluster(Protocol):
         """Asks all nodes for the state of their replicas and disks."""
 
     async def set_cordon(self, node: int, cordon_ms: int | None, *, dry_run: bool) -> pb.Node:
-        """Cordons a node without a check, and returns it. 0 ends its cordon, and None changes nothing."""
+        """Cordons a node without a check, and returns it.
+
+        A `cordon_ms` of 0 ends the cordon, and None changes nothing.
+        """
 
 
 def planned_groups(plans: Iterable[pb.Plan]) -> list[Shard]:
@@ -69,7 +72,7 @@ def planned_groups(plans: Iterable[pb.Plan]) -> list[Shard]:
 
 
 def is_unsafe(failure: HoldfastError) -> bool:
-    """Whether a cordon was refused because the host cannot stop yet."""
+    """Returns whether a cordon was refused because the host cannot stop yet."""
     return failure.reason is Reason.CONDITION_FAILED and failure.field == _UNSAFE_FIELD
 
 
@@ -141,7 +144,10 @@ class _MajorityCheck:
             await asyncio.sleep(SURVEY_PAUSE_S)
 
     def enforce(self, layout: Layout) -> list[str]:
-        """Raises HoldfastError if the host cannot stop, unless the request is forced. Returns warnings."""
+        """Checks that the host can stop, and returns warnings.
+
+        If it cannot, this raises HoldfastError unless the request is forced.
+        """
         host, warnings = self._request.host, []
         # A cordon that ends during the request still counts: its node may have stopped after the survey.
         self._cordoned |= layout.cordoned
@@ -157,7 +163,7 @@ class _MajorityCheck:
         return warnings
 
     def enforce_exclusive(self, layout: Layout) -> list[str]:
-        """If the host is under maintenance already, refuses an exclusive request, and warns any other."""
+        """Refuses an exclusive request if the host is already under maintenance, and warns any other."""
         held = layout.cordoned | {node.id for node in layout.nodes if node.draining}
         if not any(
             node.id in held and node.id in self.stopping and not node.replaced for node in layout.nodes
@@ -195,7 +201,7 @@ class _MajorityCheck:
         return [replica.node for replica in group.replicas if replica.node not in self.stopping]
 
     def _always_needs_host(self, group: Shard) -> bool:
-        """Whether no amount of waiting would help, as for a shard with a single replica."""
+        """Returns whether the group can never do without the host, as with a single-replica shard."""
         return not _is_majority(len(self._remaining(group)), group)
 
 

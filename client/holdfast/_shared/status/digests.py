@@ -16,7 +16,7 @@ from holdfast.shardmap import Shard
 
 READINGS_APART_S: Final = 0.1
 LEAD_S: Final = 0.3
-"""The index is the one expected after this time."""
+"""How far ahead in time the index for the comparison is chosen."""
 
 
 class Comparison(NamedTuple):
@@ -48,7 +48,10 @@ def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
 async def indexes_ahead(
     read: Callable[[], Awaitable[list[NodeReplica]]],
 ) -> tuple[dict[int, int], list[NodeReplica]]:
-    """By group, an index that its replicas reach soon; and the second reading."""
+    """Predicts for each group an index that its replicas will reach soon, from two readings.
+
+    Returns the indexes by group, and the second reading.
+    """
     began = system.monotonic()
     before = _last_indexes(await read())
     await asyncio.sleep(READINGS_APART_S)
@@ -59,7 +62,7 @@ async def indexes_ahead(
 
 
 def _last_indexes(replicas: list[NodeReplica]) -> dict[int, int]:
-    """For each group, the last index in the log of any replica."""
+    """Returns, for each group, the highest index in the log of any replica."""
     last: dict[int, int] = {}
     for replica in replicas:
         last[replica.group] = max(replica.status.last_index, last.get(replica.group, 0))

@@ -40,11 +40,14 @@ UNAVAILABLE = frozenset(("no-majority", "no-quorum", "no-leader"))
 """The kinds of problem with which a shard does not serve."""
 OUTAGES = UNAVAILABLE | {"node-down", "node-silent", "node-cut-off"}
 FOUND_KINDS = OUTAGES | {"conflict", "clock", "replica-stopped", "replica-lags"}
-"""Those of `find_problems`."""
+"""The kinds of problem that `find_problems` reports."""
 
 
 class Problem(NamedTuple):
-    """As a Finding in cluster.proto. detail: the end of the text, for those who may read the job."""
+    """A health finding, corresponding to Finding in cluster.proto.
+
+    `detail` continues the text, and is shown only to users who may read the job.
+    """
 
     kind: str
     text: str
@@ -56,19 +59,19 @@ class Problem(NamedTuple):
 
 
 def find_problems(overview: Overview) -> Iterable[Problem]:
-    """Problems of nodes, shards and the placement group."""
+    """Yields the problems of nodes, shards and the placement group."""
     yield from node_problems(overview)
     for shard in overview.groups:
         yield from shard_problems(overview, shard)
 
 
 def group_name(shard: Shard) -> str:
-    """The name of a group in a sentence. Only the placement group has no namespace."""
+    """Returns a group's name for use in a sentence. Only the placement group has no namespace."""
     return f"{'shard' if shard.namespace else 'placement group'} {shard.group}"
 
 
 def node_problems(overview: Overview) -> Iterable[Problem]:
-    """Nodes that are down or do not answer, clocks that are off, and what nodes report themselves.
+    """Yields problems for down or silent nodes, skewed clocks, and what nodes report themselves.
 
     An expected node has not joined yet, so it is not down.
     """
@@ -92,25 +95,28 @@ def node_problems(overview: Overview) -> Iterable[Problem]:
 
 
 def _closed_port(node: Node) -> str:
-    """A node that has joined, and has not introduced itself since, may be behind a firewall."""
+    """Returns a hint about the peer port if the node may be behind a firewall, or else "".
+
+    That is suspected if the node has joined, but has not introduced itself since.
+    """
     if node.version or node.replaced or not node.incarnation or node.heard_ms_ago:
         return ""
     return f", or the other nodes cannot connect to {peer_address(node.address, node.peer_port)}"
 
 
 def _about(shard: Shard, kind: str, before: str, after: str, node: int = 0) -> Problem:
-    """A problem whose sentence has the name of the group between two texts."""
+    """Builds a problem whose text has the group's name between `before` and `after`."""
     name = group_name(shard) + (f" ({shard.namespace}, {range_text(shard)})" if shard.namespace else "")
     return Problem(kind, before + name + after, node, shard.group, shard.namespace)
 
 
 def shard_problems(overview: Overview, shard: Shard) -> Iterable[Problem]:
-    """A missing leader or quorum, and replicas that have stopped or lag. Also for the placement group."""
+    """Yields a group's problems: a missing leader or quorum, and replicas that have stopped or lag."""
     best = overview.best.get(shard.group)
     if best is None or best.role != "leader":
         unanswered = overview.unanswered_of(shard)
         if best is not None and best.status.has_quorum and best.status.shard.leader in unanswered:
-            return  # a follower is in contact with the leader, only the one who asks is not
+            return  # a follower is in contact with the leader; only the caller is not
         if 2 * len(unanswered) >= len(shard.replicas):
             count = f"{len(unanswered)} of its {len(shard.replicas)} replicas do not answer"
             nodes = ", ".join(map(str, unanswered))
@@ -132,7 +138,7 @@ def shard_problems(overview: Overview, shard: Shard) -> Iterable[Problem]:
 
 
 def spread_problems(shard: Shard, nodes: list[Node]) -> Iterable[Problem]:
-    """Replicas that could be spread over more zones or hosts."""
+    """Yields a problem if the replicas could be spread over more zones or hosts."""
     by_id = {node.id: node for node in nodes}
     used = [by_id[replica.node] for replica in shard.replicas if replica.node in by_id]
     usable = [node for node in nodes if takes_replicas(node)]
@@ -156,7 +162,7 @@ def _host(node: Node) -> str:
 
 
 def plan_problems(plans: Iterable[Plan], now_ms: float) -> Iterable[Problem]:
-    """Plans that run for too long."""
+    """Yields a problem for each plan that has been running for too long."""
     for plan in plans:
         age_s = (now_ms - plan.created_ms) / 1000
         if plan.created_ms and not has_ended(plan) and age_s > OVERDUE_S:
@@ -168,9 +174,9 @@ def plan_problems(plans: Iterable[Plan], now_ms: float) -> Iterable[Problem]:
 def skew_problems(
     shards: list[Shard], nodes: list[Node], replicas: list[NodeReplica], skew_percent: int
 ) -> Iterable[Problem]:
-    """Nodes whose data or leaders differ from their share by more than the planner allows.
+    """Yields a problem for each node whose share of data or leaders is more skewed than allowed.
 
-    Only what a move could improve: a difference of one shard is not reported.
+    It reports only what a move could improve, so a difference of one shard does not count.
     """
     weights = {node.id: _weight(node) for node in nodes if takes_replicas(node)}
     if len(weights) < 2:
@@ -197,7 +203,7 @@ def skew_problems(
 
 
 def takes_replicas(node: Node) -> bool:
-    """Whether the planner would give it one now."""
+    """Returns whether the planner would place a replica on the node now."""
     return node_state(node) == "up" and scheduling_state(node) == "serving" and _weight(node) > 0
 
 
@@ -208,7 +214,7 @@ def _weight(node: Node) -> int:
 def _skewed(
     amounts: Mapping[int, int], weights: Mapping[int, int], least: int, skew_percent: int
 ) -> Iterable[tuple[int, int, float]]:
-    """Nodes that differ from their share by more than `skew_percent` and by more than `least`."""
+    """Yields the nodes that differ from their share by more than both `skew_percent` and `least`."""
     total, weight = sum(amounts.values()), sum(weights.values())
     for node in sorted(weights):
         share = total * weights[node] / weight

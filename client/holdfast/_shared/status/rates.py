@@ -12,11 +12,14 @@ if TYPE_CHECKING:
 COUNTS: Final = ("reads", "writes", "read_bytes", "write_bytes", "hits", "misses", "evictions", "expiries")
 
 Sums = Counter[Any]
-"""By name; refusals and evictions also by (name, cause), reads and writes by (name, bucket of latency)."""
+"""Counters by name.
+
+Refusals and evictions are also counted by (name, cause), and reads and writes by (name, latency bucket).
+"""
 
 
 def sums_of(counts: NamespaceCounts) -> Sums:
-    """The counters in a form that can be added and subtracted."""
+    """Converts a namespace's counters to a form that can be added and subtracted."""
     sums = Sums({name: getattr(counts, name) for name in COUNTS[2:]})
     for name in ("reads", "writes"):
         sums[name] = sum(getattr(counts, name))
@@ -31,7 +34,10 @@ def sums_of(counts: NamespaceCounts) -> Sums:
 
 
 def percentile_ms(sums: Sums, name: str, bounds_s: Sequence[float], percent: int) -> float | None:
-    """Interpolates within a bucket, as Prometheus does. Beyond the last bound it gives that bound."""
+    """Estimates a latency percentile in ms, or returns None if there were no operations.
+
+    It interpolates within a bucket, as Prometheus does. Beyond the last bound, it returns that bound.
+    """
     if not sums[name]:
         return None
     left, lower = sums[name] * percent / 100, 0.0

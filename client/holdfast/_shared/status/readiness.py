@@ -15,7 +15,7 @@ NAMED_MAX: Final = 3
 
 
 class Readiness:
-    """Judges successive overviews of a cluster.
+    """Decides from successive overviews of a cluster whether nodes are ready.
 
     A replica has caught up when it has applied what its group had committed in the first overview with a
     leader. Under load it would never be level with the latest one.

@@ -21,18 +21,21 @@ from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import HoldfastError
 
 Pause = Callable[[], Awaitable[None]]
-"""Lets the caller's other work run."""
+"""A callback that lets the caller's other work run."""
 
 MIB: Final = 1 << 20
 PATTERN_SIZES: Final = (4 << 10, 16 << 10, 128 << 10, MIB, 3 * MIB, 10 * MIB)
-"""A compiled pattern counts as the first of these that it fits into. Each MiB takes about 10 ms."""
+"""The size classes of compiled patterns.
+
+A pattern counts as the first size that it fits into. Each MiB takes about 10 ms to compile.
+"""
 PATTERNS_BYTES_MAX: Final = 64 * MIB
 NAME_PATTERNS_BYTES_MAX: Final = 24 * MIB
-"""Of patternProperties, which the library compiles all at once."""
+"""The maximum compiled size of patternProperties, which the library compiles all at once."""
 STORED_FACTOR: Final = 4
-"""A stored schema may have so many times these sizes, because earlier releases had no limit."""
+"""The factor by which a stored schema may exceed these sizes, since earlier releases had no limit."""
 SLOW_STEPS: Final = 100_000
-"""About 1 ms."""
+"""The cost above which a check counts as slow, which is about 1 ms."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
 _SHORTEN: Final = r"instead of a count such as \p{L}{1,200}, write \p{L}+ and maxLength"
 _REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema --file`"
@@ -40,7 +43,7 @@ _REPLACE: Final = ". This is the stored schema: replace it with `holdfast device
 
 def _library() -> Any:
     try:
-        import jsonschema_rs  # the SDK alone does not bring it
+        import jsonschema_rs  # the SDK alone does not depend on it
     except ImportError:
         raise invalid("schema", f"needs the package jsonschema-rs here: {install_command('cli')}") from None
     return jsonschema_rs
@@ -51,22 +54,26 @@ def _refuse(uri: str) -> NoReturn:
 
 
 def _matcher(pattern: str, bytes_max: int) -> Any:
-    """Raises ValueError, the same for wrong syntax as for a pattern that is too large."""
+    """Compiles a pattern. Raises the same ValueError whether it is malformed or too large."""
     options = _library().RegexOptions(size_limit=bytes_max)
     return _library().validator_for({"pattern": pattern}, pattern_options=options)
 
 
 def _reading_weight(pattern: str) -> int:
-    """The library reads a pattern before its limit applies. That takes as long as compiling so many bytes."""
+    """Estimates the cost of parsing a pattern, as the compiled bytes that would take equally long.
+
+    The library parses a pattern before its size limit applies.
+    """
     folded = len(_WIDE_CLASS.findall(pattern)) if re.search(r"\(\?[a-zA-Z]*i", pattern) else 0
     looked_up, plain = len(re.findall(r"\\[pPc]", pattern)), len(re.findall(r"\\[dDsSwW]|\.", pattern))
     return folded * MIB + (looked_up << 14) + (plain << 10) + (len(pattern) << 6)
 
 
 def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]]:
-    """The compiled pattern and its size, which the library does not report, but takes a limit for.
+    """Compiles a pattern, and returns it with its estimated size. Raises INVALID if that fails.
 
-    It yields before each long attempt. Raises INVALID.
+    The library does not report the size but accepts a limit, so this tries increasing limits. It yields
+    before each long attempt.
     """
     if (reading := _reading_weight(pattern)) > PATTERN_SIZES[-1]:
         raise invalid(
@@ -107,9 +114,10 @@ class _Rules:
     """A schema, which `advance` compiles step by step.
 
     Attributes:
-        is_ready: it has a validator or a fault.
-        fault: why it cannot be used. It is kept, because finding it again would take as long.
-        steps: what its latest check has cost, in the unit of `cost.py`.
+        is_ready: Whether compilation has ended, with either a validator or a fault.
+        fault: The error that makes the schema unusable. It is kept because finding it again would take just
+            as long.
+        steps: The cost of the latest check, in the steps of `cost.py`.
     """
 
     def __init__(self, text: str, *, is_new: bool = False) -> None:
@@ -128,7 +136,10 @@ class _Rules:
             self._measures.clear()
 
     async def finish(self, pause: Pause) -> None:
-        """Several calls may do this concurrently, and one that ends early leaves its work to the next."""
+        """Compiles the rest of the schema, pausing between steps.
+
+        Several calls may do this concurrently, and one that ends early leaves its progress to the next.
+        """
         while not self.is_ready:
             await pause()
             self.advance()
@@ -183,7 +194,7 @@ _stored: Final = lru_cache(maxsize=64)(_Rules)
 
 
 async def check_new(text: str, pause: Pause) -> None:
-    """Raises INVALID unless a schema may be set."""
+    """Validates a schema before it is stored, and raises INVALID if it is not acceptable."""
     await (rules := _Rules(text, is_new=True)).finish(pause)
     if rules.fault:
         raise rules.fault
@@ -195,12 +206,12 @@ async def prepare(text: str, pause: Pause) -> None:
 
 
 def is_slow(text: str) -> bool:
-    """Whether the latest check took so long that other work should run before the next."""
+    """Returns whether the latest check took so long that other work should run before the next."""
     return _stored(text).steps > SLOW_STEPS
 
 
 def check(text: str, desired: patches.Json) -> None:
-    """Raises INVALID with the path of a bad setting."""
+    """Checks desired settings against a stored schema. Raises INVALID with the path of a bad setting."""
     rules = _stored(text)
     while not rules.is_ready:
         rules.advance()
@@ -225,7 +236,7 @@ def check(text: str, desired: patches.Json) -> None:
 
 
 def _causes(problem: Any) -> list[Any]:
-    """The error itself, or for anyOf and oneOf those of the choices that come closest to the value."""
+    """Returns the error itself or, for anyOf and oneOf, the errors of the closest choices."""
     kind = getattr(problem, "kind", None)
     choices = getattr(kind, "context", None)
     if not choices or not all(choices):  # a oneOf of which several hold has choices without errors

@@ -21,16 +21,22 @@ from holdfast._shared.protocol.argument_types import invalid
 EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128
 HUGE_NUMBERS_MAX: Final = 400
-"""The library searches lists of the schema for duplicates, and the hashes of such numbers collide."""
+"""The most numbers of extreme magnitude in a schema.
+
+The library searches the schema's lists for duplicates, and the hashes of such numbers collide.
+"""
 STEPS_MAX: Final = 20_000_000
 _VISIT_STEPS, _ERROR_STEPS = 100, 500
-"""Of `steps_for` itself for a value; of an error that the library makes for one choice of an anyOf."""
+"""The cost of visiting a value in `steps_for`, and of the library's error for one anyOf choice."""
 _STEPS: Final = {"pattern": 300, "multipleOf": 200, "format": 100}
-"""For each value. Other keywords take 3."""
+"""The cost of a keyword for each value. Keywords that are not listed cost 3 steps."""
 _CHARACTER_STEPS: Final = {"format": 20, "contentMediaType": 5, "contentEncoding": 1}
 _BYTE_STEPS: Final = {"pattern": 5, "uniqueItems": 10}
 _FRACTION_STEPS, _HUGE_STEPS = 100, 10_000
-"""The library compares numbers exactly. That is slow for a double, and slower beyond 64 bits."""
+"""The cost of comparing a double, and a number beyond 64 bits.
+
+Both are slow because the library compares numbers exactly.
+"""
 _COMPARING: Final = (
     "enum",
     "const",
@@ -42,7 +48,10 @@ _COMPARING: Final = (
 )
 _NUMBER: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([0-9][0-9.e+-]*)')
 _ONCE: Final = ("properties", "additionalProperties", "items", "prefixItems", *DEFINITIONS)
-"""An `unevaluated` keyword asks only which members these cover, and does not apply their schemas again."""
+"""Keywords whose schemas are applied only once.
+
+An `unevaluated` keyword only asks which members they cover.
+"""
 _MEMBERS, _NAMES = 0, 1
 """Wildcards for all values and for all names in an object or array."""
 
@@ -51,16 +60,16 @@ _TOKEN: Final = re.compile(r"\\[pPux]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*\]|\{[0-9, 
 
 @dataclass(slots=True)
 class Place:
-    """The steps that a value takes at one place of the settings.
+    """The cost, in steps, of checking a value at one place in the settings.
 
     Attributes:
-        each: whatever it is.
-        character: for each character of a string.
-        byte: for each byte of an object or array.
-        numbers: how many numbers of the schema it is compared with.
-        unique: how often its items are compared with each other.
-        choices: the keywords within anyOf and oneOf. An explanation has an error for each of them.
-        inner: by the name of a field, `_MEMBERS` or `_NAMES`.
+        each: The cost for a value of any type.
+        character: The cost for each character of a string.
+        byte: The cost for each byte of an object or array.
+        numbers: How many numbers in the schema the value is compared with.
+        unique: How often the value's items are compared with each other.
+        choices: The number of keywords within anyOf and oneOf. An explanation has an error for each of them.
+        inner: The nested places, keyed by field name, `_MEMBERS` or `_NAMES`.
     """
 
     each: int = 0
@@ -76,11 +85,11 @@ class _Use(NamedTuple):
     """How a part of the schema is reached.
 
     Attributes:
-        place: of the values to which it applies.
-        level: how many schemas and references enclose it.
-        times: how often it is applied to a value.
-        is_choice: it is within anyOf or oneOf.
-        is_repeated: an `unevaluated` keyword at this place applies it again.
+        place: The place of the values that the part applies to.
+        level: How many schemas and references enclose the part.
+        times: How often the part is applied to a value.
+        is_choice: Whether the part is within anyOf or oneOf.
+        is_repeated: Whether an `unevaluated` keyword at this place applies the part again.
     """
 
     place: Place
@@ -91,12 +100,14 @@ class _Use(NamedTuple):
 
 
 class Survey:
-    """What a schema consists of. Raises INVALID if its references leave it, recur or expand too far.
+    """The parts of a schema and their costs.
+
+    The constructor raises INVALID if references leave the schema, are recursive, or expand too far.
 
     Attributes:
-        root: the place of the whole settings.
-        parts: each subschema once, with its location, by its `id`.
-        name_patterns: those of patternProperties, as often as the library compiles them.
+        root: The place of the settings as a whole.
+        parts: Each distinct subschema with its location, keyed by its `id`.
+        name_patterns: The patterns of patternProperties, repeated as often as the library compiles them.
     """
 
     def __init__(self, schema: Json) -> None:
@@ -160,7 +171,7 @@ class Survey:
 
 
 def _place_for(word: str, step: Location, place: Place) -> Place:
-    """Where a subschema of this keyword applies."""
+    """Returns the place where a subschema of this keyword applies."""
     if word in IN_PLACE:
         return place
     if word in DEFINITIONS:
@@ -171,7 +182,7 @@ def _place_for(word: str, step: Location, place: Place) -> Place:
 
 
 def _cost(part: Json) -> Place:
-    """Of the keywords of one part, without their subschemas."""
+    """Returns the cost of one part's keywords, excluding their subschemas."""
     cost = Place(numbers="integer" in str(part.get("type")), unique="uniqueItems" in part)
     for word, value in part.items():
         if word in NOTES or word.startswith("x-"):
@@ -195,7 +206,7 @@ def _cost(part: Json) -> Place:
 
 
 def _number_steps(text: str) -> list[int]:
-    """For each number in JSON, what it adds to a comparison."""
+    """Returns the cost that each number in a JSON text adds to a comparison."""
     return [
         _HUGE_STEPS
         if not 1e-18 < (float(number) or 1) < 1e18
@@ -208,7 +219,7 @@ def _number_steps(text: str) -> list[int]:
 
 
 def _width(pattern: str) -> int:
-    """At how many of its positions a pattern can be at once. Matching takes a step for each of them."""
+    """Returns how many positions of a pattern can be active at once. Each costs a step per character."""
     tokens = _TOKEN.findall(pattern)
     repeats = [token for token in tokens if token[0] in "*+?{"]
     if tokens[:1] == ["^"] and len(repeats) <= 1 and "|" not in tokens and "(" not in tokens:
@@ -231,7 +242,7 @@ def _width(pattern: str) -> int:
 
 
 def _check_base(part: Json, location: Location) -> None:
-    """Refuses what would make a reference lead elsewhere than `_target` says."""
+    """Refuses keywords that would make a reference resolve differently than in `_target`."""
     inner = ("$id", "id") if len(location) > 1 else ()
     for word in ("$dynamicRef", "$recursiveRef", *inner):
         if isinstance(value := part.get(word), str) and not (word in inner and value.startswith("#")):
@@ -268,7 +279,7 @@ def _visits(place: Place, value: Any, path: Location) -> Iterator[tuple[Place, A
 
 
 def steps_for(root: Place, settings: Json, *, explaining: bool = False) -> tuple[int, Location]:
-    """What a check of these settings may cost. If that passes `STEPS_MAX`, also the path where it does."""
+    """Returns the worst-case cost of checking the settings, and any path where it passes `STEPS_MAX`."""
     steps = 0
     for place, value, path in _visits(root, settings, ("desired",)):
         steps += _VISIT_STEPS + place.each

@@ -16,7 +16,7 @@ from holdfast._shared.documents.patches import Json
 from holdfast._shared.protocol.argument_types import invalid
 
 Location = tuple[object, ...]
-"""Of a part of a schema. It begins with "schema"."""
+"""The path to a part of a schema, whose first element is always the word schema."""
 
 
 def _words(text: str) -> frozenset[str]:
@@ -25,7 +25,7 @@ def _words(text: str) -> frozenset[str]:
 
 DEFINITIONS: Final = _words("$defs definitions")
 IN_PLACE: Final = _words("allOf anyOf oneOf not if then else dependentSchemas dependencies")
-"""Their schemas apply to the same value."""
+"""Keywords whose subschemas apply to the same value as the schema around them."""
 _WITH_NAMES: Final = DEFINITIONS | _words("properties patternProperties dependentSchemas dependencies")
 _WITH_SCHEMAS: Final = IN_PLACE.union(
     _WITH_NAMES,
@@ -36,7 +36,7 @@ NOTES: Final = DEFINITIONS | _words(
     "title description default deprecated readOnly writeOnly examples $comment $schema $id id $ref $anchor"
     " $dynamicAnchor $recursiveAnchor $vocabulary"
 )
-"""Every draft allows these keywords beside $ref."""
+"""Keywords that validate nothing themselves, and that every draft allows beside $ref."""
 _BY_TYPE: Final = {
     "number": "multipleOf maximum exclusiveMaximum minimum exclusiveMinimum",
     "string": "maxLength minLength pattern format contentEncoding contentMediaType",
@@ -56,9 +56,9 @@ _PARTNERS: Final = {
     "minContains": ("contains",),
     "discriminator": ("oneOf", "anyOf"),
 }
-"""A keyword has no effect without one of these."""
+"""For each dependent keyword, the keywords of which it needs one to have any effect."""
 _CONTENTS: Final = {"contentEncoding": "base64", "contentMediaType": "application/json"}
-"""Only drafts 6 and 7 check contents, and only these."""
+"""The only content formats that are checked, and only by drafts 6 and 7."""
 _UNCHECKED: Final = "is never checked: write it as x-{word}"
 _ELSEWHERE: Final = {
     "id": "is called $id after draft-04: write that, or name draft-04 in $schema",
@@ -69,7 +69,7 @@ _ELSEWHERE: Final = {
 _DRAFT: Final = re.compile(
     r"(?:https?://json-schema\.org/(?:(draft-0[467])/|draft/(2019-09|2020-12)/)?schema#?)?"
 )
-"""Without a draft it means the latest, and generators such as GenSON write it so."""
+"""Matches a $schema URL. A URL without a draft, as generators like GenSON write, means the latest."""
 _LATEST: Final = "2020-12"
 _AFTER_7: Final = _words(
     "prefixItems unevaluatedItems unevaluatedProperties dependentRequired dependentSchemas"
@@ -85,7 +85,7 @@ _LACKS: Final = {
 
 
 def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
-    """The schemas in the value of a keyword, each with the name or index that leads to it."""
+    """Yields the schemas in the value of a keyword, each with the name or index that leads to it."""
     if word in _WITH_NAMES:
         yield from (((name,), each) for name, each in (value.items() if isinstance(value, dict) else ()))
     elif word in _WITH_SCHEMAS and isinstance(value, list):
@@ -95,7 +95,7 @@ def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
 
 
 def draft_of(schema: Json) -> str:
-    """The draft that a whole schema names. Raises INVALID."""
+    """Returns the draft that a schema names. Raises INVALID if it is not supported."""
     if found := _DRAFT.fullmatch(str(schema.get("$schema", ""))):
         return found[1] or found[2] or _LATEST
     raise invalid(
@@ -133,7 +133,10 @@ def _types(part: Json) -> list[Any]:
 
 
 def _misspelled(word: str, part: Json, draft: str) -> str:
-    """Of values that another draft or language allows. The library refuses them without saying why."""
+    """Returns an error message for a value that only another draft or language allows, or else "".
+
+    The library refuses such values without saying why.
+    """
     value = part[word]
     if word == "type" and (wrong := [name for name in _types(part) if name not in _TYPES]):
         return f"{patches.dumps(wrong[0])[:40]} is not a type: write one of {', '.join(_TYPES)}"
@@ -157,7 +160,7 @@ def _no_schema(word: str, value: Any) -> str:
 
 
 def _idle(word: str, part: Json, draft: str) -> str:
-    """Why a keyword has no effect where it occurs."""
+    """Returns why a keyword has no effect where it occurs, or "" if it has one."""
     if word in _LACKS[draft] or (draft.startswith("draft") and "$ref" in part and word not in NOTES):
         return f"has no effect here in {draft}: leave out $schema"
     if word in _PARTNERS and not any(partner in part for partner in _PARTNERS[word]):
