@@ -1,14 +1,16 @@
-"""holdfast: the Python SDK of the Holdfast cache cluster.
+"""The Python SDK for the Holdfast cache cluster.
 
-    import holdfast
+```python
+import holdfast
 
-    async with holdfast.connect("127.0.0.1:7400") as client:
-        await client.put("device/7/interval", "30")
-        print((await client.get("device/7/interval")).value)
+async with holdfast.connect("127.0.0.1:7400") as client:
+    await client.put("device/7/interval", "30")
+    print((await client.get("device/7/interval")).value)
+```
 
-`connect_blocking` gives the same client to programs without an event loop, `holdfast.testing` an
-in-memory fake. Importing the package loads none of this: the node process shares its vocabulary modules
-(`holdfast.keys`, `.errors`, ...) and needs no client.
+Programs without an event loop use `connect_blocking`, and tests can use the in-memory fake in
+`holdfast.testing`. The client is imported lazily, because the node shares basic modules such as
+`holdfast.keys` and `holdfast.errors` but needs no client.
 """
 
 from __future__ import annotations

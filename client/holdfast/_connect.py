@@ -46,7 +46,7 @@ Connected = TypeVar("Connected", bound=_Closable)
 
 
 class Connecting(Generic[Connected]):
-    """Returned by `connect`: await it to get a client, or use it in an `async with` statement."""
+    """A pending connection. Await it to get the client, or use it in an `async with` statement."""
 
     def __init__(self, make: Awaitable[Connected], module: str = "holdfast") -> None:
         self._make, self._module = make, module
@@ -77,7 +77,7 @@ class Connecting(Generic[Connected]):
             raise InvalidTypeError(Reason.INVALID, message)
 
         def __exit__(self, *_: object) -> None:
-            """Never called. Python looks it up before it calls `__enter__`."""
+            """Exists only because Python looks it up before it calls `__enter__`."""
 
         def __getattr__(self, name: str) -> NoReturn:
             # Called only for missing attributes. hasattr() and copy expect an AttributeError.
@@ -101,40 +101,44 @@ def connect(
 ) -> Connecting[Client]:
     """Connects to a cluster and returns a `Client`.
 
-        async with holdfast.connect("10.0.0.1:7400,10.0.0.2:7400") as client:
-            await client.put("greeting", "hello")
+    ```python
+    async with holdfast.connect("10.0.0.1:7400,10.0.0.2:7400") as client:
+        await client.put("greeting", "hello")
+    ```
 
     Without `async with`, write `client = await holdfast.connect(...)` and close the client with `aclose`.
 
     Args:
-        endpoints: HOST:PORT of one or more nodes, separated by commas or white space, or as a list. One
-            reachable node is enough: the client learns the others from it. Default: the environment variable
-            HOLDFAST_ENDPOINTS; if it is not set, 127.0.0.1:7400.
-        namespace: the namespace of all operations of this client.
-        level: the default level of reads; any but BOUNDED.
-        timeout_s: the default timeout of operations, and the timeout of connecting; at most 600.
-        session: the `token` of another client. Reads at level SESSION then also see what that client has
-            seen.
-        name: a name for this client in the nodes' logs.
-        tls: the certificate files. True: TLS with the system's CAs and no certificate; False: no TLS.
-            Default: the environment variables HOLDFAST_TLS_CA, _CERT, _KEY and _SERVER_NAME; without them,
-            TLS is used only if an endpoint is written https://HOST:PORT.
-        api_token: the token of a user, or the `Path` of a file with it, which may be replaced at any time.
-            It is only sent over TLS. Default: HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE; without a token, the
-            client is the user that its certificate names.
-        direct: whether streams move from gRPC to the faster direct path where a node offers it. Default: yes,
-            unless HOLDFAST_DIRECT is false.
-        near_cache: serve reads with `bound_ms` from this process's memory; see `NearCache`.
-        wait: whether to wait until a node has answered. False: the client connects in the background. Its
-            calls wait for that within their own timeout, and raise the errors below that need a node.
-            Default: True, but False in a function that returns the client for a pattern, such as `@cached`.
+        endpoints: The `HOST:PORT` of one or more nodes, as a list or separated by commas or white space. One
+            reachable node is enough, because the client discovers the others. Defaults to the environment
+            variable `HOLDFAST_ENDPOINTS`, or else `127.0.0.1:7400`.
+        namespace: The namespace for all operations of this client.
+        level: The default consistency level of reads. It cannot be `BOUNDED`.
+        timeout_s: The timeout for connecting and the default timeout of operations, at most 600 seconds.
+        session: The `token` of another client. Reads at level `SESSION` then also see everything that the
+            other client had seen.
+        name: A name that identifies this client in the nodes' logs.
+        tls: The certificate files, True for TLS with the system's CAs and no client certificate, or False for
+            no TLS. Defaults to `HOLDFAST_TLS_CA`, `HOLDFAST_TLS_CERT`, `HOLDFAST_TLS_KEY` and
+            `HOLDFAST_TLS_SERVER_NAME`. Without these variables, TLS is used only if an endpoint starts with
+            `https://`.
+        api_token: A user's API token, or the `Path` of a token file, which may be replaced at any time. The
+            token is sent only over TLS. Defaults to `HOLDFAST_TOKEN` or `HOLDFAST_TOKEN_FILE`. Without a
+            token, the client authenticates as the user named in its certificate.
+        direct: Whether to switch from gRPC to the faster direct path when a node offers it. Defaults to True
+            unless `HOLDFAST_DIRECT` is false.
+        near_cache: Enables a `NearCache`, which serves reads with `bound_ms` from this process's memory.
+        wait: Whether to wait until a node has responded. If False, the client connects in the background, and
+            its calls wait for the connection within their own timeout and raise any connection errors.
+            Defaults to True, except inside a function that supplies the client to a pattern such as
+            `@cached`.
 
     Raises:
-        DeadlineError: no node answered in time. The message has the last connection failure.
-        InvalidError: an argument is wrong.
-        UnauthenticatedError: the cluster has access control enabled, and does not know this client.
-        TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
-        RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
+        DeadlineError: No node responded in time. The message includes the last connection failure.
+        InvalidError: An argument is invalid.
+        UnauthenticatedError: The cluster has access control enabled and does not know this client.
+        TlsError: A TLS file cannot be used, or the handshake failed. The message names the cause.
+        RefusedError: `session` is not a token or belongs to another cluster (reason `BAD_TOKEN`).
     """
 
     async def make() -> Client:
@@ -143,13 +147,13 @@ def connect(
         )
         return await open_client(settings, wait=waits(wait, by_default))
 
-    by_default = waits_by_default.get()  # now, because the result may be awaited elsewhere
+    by_default = waits_by_default.get()  # read now, because the result may be awaited elsewhere
     make.__qualname__ = "holdfast.connect"  # for "... was never awaited"
     return Connecting(make())
 
 
 class Settings(NamedTuple):
-    """The arguments of `connect`, checked and completed from the environment. Good for several clients."""
+    """The validated arguments of `connect`, with defaults from the environment. Clients can share them."""
 
     addresses: tuple[str, ...]
     source: str
@@ -176,7 +180,7 @@ def check_settings(
     direct: bool | None,
     near_cache: NearCache | None,
 ) -> Settings:
-    """Raises the errors of wrong arguments. Needs no event loop, and starts no thread."""
+    """Validates the arguments of `connect` and fills in defaults, without an event loop or a thread."""
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
     with fork_locks.new_lock():
@@ -202,7 +206,7 @@ def check_settings(
 
 
 async def open_client(settings: Settings, *, wait: bool) -> Client:
-    """A client with a new session in the running event loop. wait: until a node has answered."""
+    """Opens a client with a new session on the running loop. With `wait`, it waits for a node to respond."""
     name, namespace = settings.name, settings.namespace
     channels = Channels(
         settings.credentials, settings.api_token, direct=settings.direct, patience=SESSION_PATIENCE
@@ -231,7 +235,7 @@ async def open_client(settings: Settings, *, wait: bool) -> Client:
 
 
 def waits(given: bool | None, by_default: bool) -> bool:
-    """The argument `wait`. Raises InvalidError."""
+    """Validates the `wait` argument and applies its default."""
     if given is not None and not isinstance(given, bool):
         raise wrong_type("wait", "True or False", given)
     return by_default if given is None else given
@@ -249,7 +253,7 @@ def _may_go_direct(given: bool | None) -> bool:
 
 
 def find_endpoints(given: str | Iterable[str] | None) -> tuple[tuple[str, ...], str]:
-    """The addresses to connect to, and where they come from unless the caller gave them."""
+    """Returns the addresses to connect to, and a description of their source unless the caller gave them."""
     if given is not None:
         return parse_endpoints(given), ""
     variable = os.environ.get(VARIABLE)

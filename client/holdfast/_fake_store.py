@@ -28,7 +28,7 @@ _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 
 
 class Record(NamedTuple):
-    """The value of a key. deadline_ms: when it expires; 0: it does not."""
+    """A stored value with its revision and expiry time. `deadline_ms` is 0 if the key never expires."""
 
     value: bytes
     revision: int
@@ -88,7 +88,7 @@ class FakeStore:
             self._due_ms = min(left, default=float("inf"))
 
     def events_after(self, revision: int) -> list[Event]:
-        """The changes after a revision."""
+        """Returns the changes after a revision."""
         first = bisect.bisect_right(self.events, revision, key=lambda event: event.revision)
         return self.events[first:]
 
@@ -190,7 +190,7 @@ class FakeStore:
         self._commit(after, result, now_ms)
 
     def holds(self, compare: Any) -> bool:
-        """Whether a condition of a transaction holds now."""
+        """Returns whether a condition of a transaction is currently true."""
         record = self.keys.get(compare.key)
         if compare.WhichOneof("test") == "exists":
             return bool(compare.exists) == (record is not None)

@@ -21,7 +21,7 @@ CRC_BYTES: Final = 4
 
 
 class Piece(NamedTuple):
-    """How far a range of places has come. Group 0: its snapshot is incomplete."""
+    """A watch's progress in one range of places. `group` is 0 while its snapshot is incomplete."""
 
     places: KeyRange
     group: int = 0
@@ -46,7 +46,7 @@ def _message_class() -> Any:
 
 
 class PrefixPoint:
-    """A point that a node has sent. places: those of the whole prefix."""
+    """A decoded point received from a node. `places` is the range of the whole prefix."""
 
     def __init__(self, data: bytes, places: KeyRange) -> None:
         self._message = message = _message_class().FromString(data[:-CRC_BYTES])
@@ -56,13 +56,13 @@ class PrefixPoint:
         self.pieces = [Piece(*each) for each in zip(ranges, message.groups, message.revisions, strict=True)]
 
     def has_units(self, units: Units) -> bool:
-        """Whether its places were computed by these units."""
+        """Returns whether the point's places were computed with these units."""
         return bool(
             self._message.units == (b"%b%d" % (units.separator, units.parts) if units.hashed else b"")
         )
 
     def moved_to(self, pieces: Sequence[Piece], *, with_snapshots: bool) -> bytes:
-        """The point of the same prefix with other pieces, which are in order and cover it."""
+        """Encodes this point with its ranges replaced by `pieces`, which must cover the prefix in order."""
         message = self._message
         message.cuts[:] = [piece.places.start for piece in pieces[1:]]
         message.groups[:] = [piece.group for piece in pieces]

@@ -1,10 +1,10 @@
-"""Removes secrets from text. People type them in wrong places, so they are recognised by their form.
+"""Removes secrets from text. It recognises them by pattern, because people type them in the wrong places.
 
-It is applied where text leaves a process: errors, logs, the audit log, standard error of the command line and
-its history. Code that builds a message need not think of it. Keys and values on standard output are data, and
-stay as they are.
+Redaction happens where text leaves a process: in errors, logs, the audit log, and the command line's standard
+error and history. Code that builds a message therefore need not think about secrets. Keys and values on
+standard output are data and are left unchanged.
 
-Every repetition that can fail is bounded, so the time is linear: strangers choose some of the text.
+Some of the text is untrusted, so every repetition that can fail is bounded, which keeps matching linear.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _NAME: Final = (
 _VALUE: Final = r"""(?:"[^"\n]{1,4096}"|'[^'\n]{1,4096}'|(?!\*\*\*)[^\s&'"]+)"""
 _PORT: Final = r"(?:\d{1,5}|PORT)(?![^\s/,;:'\"`).?])"
 _HOLDFAST_FORM: Final = r"(?i)(holdfast_[0-9a-f]{16}_)[0-9a-f]{8,}"  # an API token; its id is no secret
-# Each form keeps its first group and loses the rest. A message may have cut a secret short.
+# The first group of each pattern is kept and the rest is hidden. A message may contain a truncated secret.
 _FORMS: Final = (
     r"(-----BEGIN[ A-Z']{0,20} '?PRIVATE[ ']{1,3}KEY-----)(?s:.+?)(?=-----END|\Z)",
     _HOLDFAST_FORM,
@@ -36,19 +36,21 @@ _FORMS: Final = (
     rf"(?i)((?:{_NAME}|\bpwd|[?&]sig|[?&]key)(?: ?= ?|[\"']: ?)){_VALUE}",
     rf"(--(?:[a-z]{{1,20}}-){{0,3}}{_NAME} (?!-)){_VALUE}",
 )
-# Every form has one of these in lower case. Most texts have none, and a node makes errors by the thousand.
-# Each begins with a fixed character, which lets `re` skip ahead.
+# A fast prefilter, because a node creates thousands of errors and most contain no secret. Every match
+# contains one of these strings once lowercased. Each starts with a fixed character, which lets `re` skip
+# ahead.
 _SIGN: Final = re.compile(r"""=|@|:/|--|":|':|_[0-9a-f]{8}|-key-|eyj|bearer|basic""")
-# What is random like a cloud key, a line of a private key or the second half of an API token.
+# These match random-looking words, such as a cloud key, a line of a private key or half of an API token.
 _RANDOM_CHARS: Final = 40
 _RANDOM: Final = re.compile(r"(?<![A-Za-z0-9+/])(?<!base64:)(?<!sha256:)[A-Za-z0-9+/]{40,}={0,2}")
 _HALF_A_TOKEN: Final = re.compile(r"\b[0-9a-f]{48}\b")
 
 
 def redact(text: str, *, guess: bool = True) -> str:
-    """The text with *** in place of each secret.
+    """Returns the text with each secret replaced by `***`.
 
-    guess: also hide long random words. Turn it off where such a word is more likely a key or a name.
+    With `guess`, long random-looking words are hidden too. Turn it off where such a word is more likely to be
+    a key or a name.
     """
     for form in _FORMS if _SIGN.search(text.lower()) else ():  # compiled at their first use
         text = re.sub(form, rf"\1{HIDDEN}", text)
@@ -58,17 +60,23 @@ def redact(text: str, *, guess: bool = True) -> str:
 
 
 def has_secret(text: str) -> bool:
-    """Whether the text certainly contains a secret, and so must not be stored or sent as a name."""
+    """Returns whether the text certainly contains a secret, and so must not be stored or sent as a name."""
     return redact(text, guess=False) != text
 
 
 def has_token(text: str) -> bool:
-    """Whether it contains an API token. Unlike `has_secret`, it is never true of a label or a key prefix."""
+    """Returns whether the text contains an API token.
+
+    Unlike `has_secret`, it never matches a label or a key prefix.
+    """
     return re.search(_HOLDFAST_FORM, text) is not None
 
 
 def _unless_a_path(found: re.Match[str]) -> str:
-    """Looks at the end of the word: a secret that was taken for a file has a folder before it."""
+    """Returns `***` if the matched word looks random, and the word itself otherwise.
+
+    Only the end is examined, because a secret that was mistaken for a file name is preceded by a directory.
+    """
     end = found[0][-_RANDOM_CHARS:]
     upper, lower = sum(map(str.isupper, end)), sum(map(str.islower, end))
     is_random = min(upper, lower) >= _RANDOM_CHARS // 6 and upper + lower + end.count("/") < _RANDOM_CHARS

@@ -1,14 +1,14 @@
-"""Serves a watch by Watch.WatchPrefix at any node, while one of its shards has no replica within reach.
+"""Serves a watch through `Watch.WatchPrefix` at any node while one of its shards has no reachable replica.
 
-The call is for the longest prefix that contains the watch's keys; other keys are dropped here. A first call
-only fetches the present point of that prefix. The relay then takes over: it puts in the points of the parts,
-and calls again from there.
+The call watches the longest prefix that contains the watch's keys, and other keys are filtered out here. A
+first call only fetches the current point of that prefix. The relay then takes over: it substitutes the points
+of the watch's parts and calls again from there.
 
 Invariants:
 
-- The parts stay as they are for subscriptions at replicas, so either way can continue the other.
-- Until the relay has taken over, the subscriptions continue. So a shard that is down holds up no other one.
-- It keeps neither the watch nor the client alive.
+- The parts keep the form that direct subscriptions use, so either mechanism can resume from the other.
+- The subscriptions continue until the relay has taken over, so a shard that is down delays no other shard.
+- A relay keeps neither the watch nor the client alive.
 """
 
 from __future__ import annotations
@@ -37,28 +37,31 @@ from holdfast.units import EVERYWHERE
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.watch import Watch, WatchPart
 
-REVIEW_S: Final = 2.0  # between two looks whether the replicas are within reach again
+REVIEW_S: Final = 2.0  # how often to check whether the replicas are reachable again
 
 
 class RelayListener(Protocol):
     """The owner of the subscriptions."""
 
     def on_relay_start(self, parts: list[WatchPart]) -> None:
-        """The relay serves these parts from now on."""
+        """Hands these parts over to the relay."""
 
     def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
-        """The relay serves nothing any more."""
+        """Takes the watch back from a relay that has ended."""
 
 
 def add_unknown(session: Session, namespace: str, places: KeyRange) -> None:
-    """Notes that a watch has shown these places without a token. Whole shards keep the claims few."""
+    """Records that a watch delivered changes in these places without a session token.
+
+    The range is widened to the whole shard to keep the number of claims small.
+    """
     shard = session.map.at(namespace, places.start)
     is_in_shard = shard is not None and shard.range.covers(places)
     session.seen.claims.add_unknown(span_of(namespace, shard.range if shard and is_in_shard else places))
 
 
 def prefix_of(keys: KeyRange) -> bytes:
-    """The longest prefix that all keys of the range have."""
+    """Returns the longest prefix that all keys in the range share."""
     prefixes = (keys.start[:length] for length in range(min(len(keys.start), KEY_BYTES_MAX), -1, -1))
     return next(prefix for prefix in prefixes if KeyRange.of_prefix(prefix).covers(keys))
 
@@ -91,11 +94,11 @@ class WatchRelay:
         self._task = session.spawn(self._run())
 
     def cancel(self) -> None:
-        """Ends the relay without a word to its listener."""
+        """Ends the relay without notifying its listener."""
         self._task.cancel()
 
     def resume(self) -> None:
-        """A part is not paused any more."""
+        """Wakes the relay after a part has been unpaused."""
         self._resumed.set()
 
     async def _run(self) -> None:
@@ -104,7 +107,7 @@ class WatchRelay:
             failure = error(Reason.STOPPED, "its relay has ended")
         except HoldfastError as problem:
             failure = problem.with_traceback(None)
-        if not self.has_taken_over:  # the parts would start the next one immediately
+        if not self.has_taken_over:  # without a pause, the parts would start a new relay immediately
             await asyncio.sleep(max(failure.retry_after_ms, retry.BACKOFF_MS_MAX) / 1000)
         listener, watch = self._listener(), self._watch()
         if listener is not None and watch is not None:
@@ -125,7 +128,7 @@ class WatchRelay:
                     return
 
     async def _responses(self) -> AsyncGenerator[pb.WatchPrefixResponse]:
-        """Those of one call. Raises HoldfastError."""
+        """Calls `WatchPrefix` at a random connected node and yields its responses. Raises HoldfastError."""
         session, method = self._session, wire.WATCH_PREFIX
         ready = session.streams.ready()
         if not ready:
@@ -142,7 +145,7 @@ class WatchRelay:
                 raise failure from None
 
     def _is_needed(self) -> bool:
-        """Whether a shard still has no replica with a stream. It tries to connect to them."""
+        """Returns whether any shard still has no connected replica, and tries to connect to its replicas."""
         router, now = self._session.router, self._loop.time()
         self._review_at = now + REVIEW_S
         shards = {
@@ -155,7 +158,7 @@ class WatchRelay:
     # ---- the start ----
 
     def _take_over(self, first: pb.WatchPrefixResponse) -> bool:
-        """Makes the request continue at the points of the parts. False: the watch has ended."""
+        """Prepares the request to resume from the parts' points. Returns False if the watch is gone."""
         listener, watch = self._listener(), self._watch()
         if listener is None or watch is None:
             return False
@@ -191,7 +194,10 @@ class WatchRelay:
         return point
 
     def _parts_in(self, point: PrefixPoint) -> list[tuple[WatchPart, Piece]]:
-        """The parts in order, each with the piece that contains it. Cuts those that lie in several."""
+        """Returns the parts in order, each with the range of `point` that contains it.
+
+        A part that spans several ranges is split first.
+        """
         starts = [piece.places.start for piece in point.pieces]
         found: list[tuple[WatchPart, Piece]] = []
         for part in sorted(self._parts, key=lambda part: part.keys.start):
@@ -241,7 +247,7 @@ class WatchRelay:
             part.paused |= watch.is_full(part)
 
     def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
-        """The events of the watch's own keys."""
+        """Groups the events by part, and drops events for keys outside the watch."""
         starts = [part.keys.start for part in self._parts]
         found: dict[WatchPart, list[Event]] = defaultdict(list)
         for event in events:
@@ -266,7 +272,7 @@ def _watch_point(piece: Piece, point: PrefixPoint) -> WatchPoint | None:
 
 
 def _filled_up(own: list[Piece], present: list[Piece]) -> list[Piece]:
-    """Adds the places of the prefix that lie before and behind those of the watch."""
+    """Pads the watch's ranges with the ranges of the prefix that lie before and after them."""
     start, end = own[0].places.start, own[-1].places.end
 
     def within(places: KeyRange) -> list[Piece]:
@@ -281,7 +287,7 @@ def _filled_up(own: list[Piece], present: list[Piece]) -> list[Piece]:
 def _feed(
     watch: Watch, part: WatchPart, events: list[Event], point: WatchPoint | None, *, caught_up: bool
 ) -> None:
-    """As `Watch.feed`, for a response that may have events from before and after a split or merge."""
+    """Feeds a watch with a response whose events may come from both before and after a split or merge."""
     if point is not None and part.point is not None and point.group != part.point.group:
         watch.feed(part, events, None)  # their group is not known, so no point can lie between them
         watch.feed(part, (), point)

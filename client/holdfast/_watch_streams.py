@@ -43,11 +43,11 @@ from holdfast.units import EVERYWHERE
 from holdfast.watch import Watch, WatchPart
 
 MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points; for nodes that answer no pings
-PROBE_AFTER_S: Final = 0.9  # without a message from the node on any stream
+PROBE_AFTER_S: Final = 0.9  # probe a node that has sent nothing on any stream for this long
 MAJORITY_S: Final = 3.0
 """How long a part looks for a current snapshot. A node that has failed is dialled again within that time."""
 DROPPED_S: Final = 0.05
-MAP_WAITS_MAX: Final = 3  # for a namespace that the map lacks
+MAP_WAITS_MAX: Final = 3  # how many map refreshes to wait for a missing namespace
 _CALLER: Final = 3  # stack level of the code that dropped the last reference, above `weakref.finalize`
 
 
@@ -66,9 +66,7 @@ class WatchSubscriptions:
         finalizer.atexit = False
 
     def start(self, watch: Watch) -> None:
-        """Subscribes a part for each shard of the range. Raises HoldfastError if the client cannot be
-        used.
-        """
+        """Subscribes a part for each shard of the range. Raises HoldfastError if the client is unusable."""
         self._session.check_usable()
         finalizer = weakref.finalize(watch, _watch_dropped, self._loop, self, watch.parts, watch.keys)
         finalizer.atexit = False
@@ -79,7 +77,7 @@ class WatchSubscriptions:
             self._session.spawn(_start_when_connected(self._session, weakref.ref(self), weakref.ref(watch)))
 
     def subscribe_all(self, watch: Watch) -> None:
-        """The rest of `start`, which needs the cluster's id and its shard map."""
+        """Finishes starting a watch once the cluster's id and shard map are known."""
         cluster = self._session.token.cluster_id
         if watch.drop_foreign(cluster, self._session.token.incarnation) and not watch.or_snapshot:
             message = (
@@ -91,9 +89,7 @@ class WatchSubscriptions:
         self._create_parts(watch, None, 0)
 
     def _create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int) -> None:
-        """Creates and subscribes one part or more for each shard: for the keys of `whole`, or of the
-        watch.
-        """
+        """Creates and subscribes parts for each shard of `whole`, or of the entire watch if it is None."""
         if whole is None:
             watch.units = self._session.map.units_of(watch.namespace)
         keys = (watch.units.places_of(watch.keys) or EVERYWHERE) if whole is None else whole.keys
@@ -116,16 +112,20 @@ class WatchSubscriptions:
                 self._subscribe(part)
 
     def _retry_create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int, since: float) -> None:
-        """Counts the attempt only if a node has answered. Silence does not show a missing namespace."""
+        """Tries again to create the parts.
+
+        The attempt counts only if a node has responded, because silence does not prove that the namespace is
+        missing.
+        """
         if not watch.over and (whole is None or whole in watch.parts):
             self._create_parts(watch, whole, attempts + self._session.has_map_since(since))
 
     def _first_parts(self, watch: Watch, keys: KeyRange, group: int) -> list[WatchPart]:
-        """The parts of a new watch in one shard, starting at the points that the caller gave."""
+        """Returns the parts of a new watch in one shard, starting at the caller's points."""
         known = self._session.map
         parts = []
         for piece, point in watch.given(keys, group):
-            # The point names a later group that serves other keys: it does not concern these.
+            # Ignore a point from a later group that serves other keys.
             is_unrelated = point is not None and point.group > group and known.group(point.group) is not None
             parts.append(WatchPart(watch, piece, None if is_unrelated else point, weakly=True))
         return parts
@@ -161,7 +161,10 @@ class WatchSubscriptions:
         stream.add(part)
 
     def _replica_for(self, part: WatchPart, watch: Watch, shard: Shard) -> int:
-        """Starts a relay if none is within reach. The part keeps trying until that has taken over."""
+        """Chooses the node at which to subscribe a part, and starts a relay if no replica is reachable.
+
+        The part keeps trying replicas until the relay has taken over.
+        """
         router, streams, now = self._session.router, self._session.streams, self._loop.time()
         node = router.next_replica(shard, now, part.tried)
         if node in router.ready or not router.forwarders:
@@ -178,7 +181,7 @@ class WatchSubscriptions:
         return router.reader_of(shard, now)
 
     def on_relay_start(self, parts: list[WatchPart]) -> None:
-        """The relay serves these parts from now on."""
+        """Cancels the subscriptions of the parts that a relay now serves."""
         self._unsubscribe(parts)
 
     def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
@@ -231,7 +234,7 @@ class WatchSubscriptions:
     def _cancelled(
         self, stream: WatchStream, part: WatchPart, watch: Watch, last: wire.WatchResponse
     ) -> None:
-        """The node has ended a subscription: subscribes again, unless the failure is permanent."""
+        """Handles a subscription that the node cancelled, and resubscribes unless the error is permanent."""
         failure = wire.failure(last.cancelled)
         if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
             return
@@ -247,13 +250,14 @@ class WatchSubscriptions:
             self._session.streams.rebalance(stream.address)
 
     def _has_moved(self, part: WatchPart, watch: Watch) -> bool:
-        """Whether the part's keys are now served by another group than the one last asked, or by several."""
+        """Returns whether the part's keys have moved to another group, or are now spread over several."""
         shard = self._session.map.at(watch.namespace, part.keys.start)
         return shard is not None and (shard.group != part.group or not shard.range.covers(part.keys))
 
     def _resubscribe(self, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
-        """Subscribes again: immediately if the keys have moved, otherwise after a pause, at another
-        replica. A permanent failure ends the watch.
+        """Subscribes a part again, or ends the watch if the error is permanent.
+
+        If the keys have moved, it retries immediately. Otherwise it pauses and tries another replica.
         """
         router, now = self._session.router, self._loop.time()
         shard = router.map.at(watch.namespace, part.keys.start)
@@ -301,7 +305,10 @@ class WatchSubscriptions:
                 self._resubscribe(part, watch, error(Reason.STOPPED, stream.why))
 
     def ask_for_proofs(self, now_ms: float, patience_ms: float) -> None:
-        """Raises `proven_ms` of the parts soon. Moves those whose replica has long proven nothing."""
+        """Asks the replicas to prove that they are up to date, which advances each part's `proven_ms`.
+
+        A part that has had no proof for `patience_ms` moves to another replica.
+        """
         for stream in list(self._streams.values()):
             for part in stream.ask_for_proofs(now_ms, patience_ms):
                 stream.cancel(part)
@@ -332,9 +339,7 @@ class WatchSubscriptions:
                 stream.cancel(part)
 
     def close(self) -> None:
-        """Ends all watches with reason STOPPED. In a forked process they belong to the parent and
-        continue.
-        """
+        """Ends all watches with reason STOPPED, unless they belong to the parent of this forked process."""
         for watch in list(self._watches) if not self.is_inherited else ():
             watch.fail(error(Reason.STOPPED, "the client was closed"))
 
@@ -345,7 +350,7 @@ class WatchSubscriptions:
 
 
 def _is_new(part: WatchPart) -> bool:
-    """Whether the part has never had a place, so that it would miss changes while it waits for one."""
+    """Returns whether the part has no position yet, so that it would miss changes while it waits."""
     return part.point is None and part.seen is None and not part.in_snapshot and part.refused_at is None
 
 
@@ -367,7 +372,7 @@ async def _start_when_connected(
 def _watch_dropped(
     loop: asyncio.AbstractEventLoop, watches: WatchSubscriptions, parts: list[WatchPart], keys: KeyRange
 ) -> None:
-    """The program has dropped a watch without closing it. Runs in any thread."""
+    """Cancels a watch that was garbage-collected without being closed, and warns. May run in any thread."""
     if not watches.is_inherited and not loop.is_closed():
         _call_soon(loop, watches.cancel, parts)
         message = (
@@ -378,7 +383,10 @@ def _watch_dropped(
 
 
 def _client_dropped(loop: asyncio.AbstractEventLoop, session: Session) -> None:
-    """The program has dropped a client and all its watches without closing it. Runs in any thread."""
+    """Closes the session of a client that was garbage-collected unclosed, and warns.
+
+    May run in any thread.
+    """
     if not session.closed and not session.process.is_inherited and not loop.is_closed():
         # Deferred: the end of `asyncio.run` drops clients too, and would destroy the task.
         _call_soon(loop, loop.call_later, DROPPED_S, session.close_soon)
@@ -399,7 +407,7 @@ class WatchStream:
 
     def __init__(self, address: str, node: int, session: Session, owner: WatchSubscriptions) -> None:
         self.node = node
-        self.why = "closed by the node"  # why the stream ended
+        self.why = "closed by the node"
         self.incarnation = session.token.incarnation
         self.address = address
         self._session = session
@@ -464,7 +472,7 @@ class WatchStream:
         return has_changed
 
     def remove(self, part: WatchPart) -> int:
-        """Removes a part. Returns the number of its subscription; 0 if it was not on this stream."""
+        """Removes a part and returns its subscription number, or 0 if it was not on this stream."""
         number = self._numbers.pop(part, 0)
         self._parts.pop(number, None)
         self._first_asked_ms.pop(part, None)

@@ -1,13 +1,8 @@
 """The client for programs without an event loop.
 
-    with holdfast.connect_blocking("127.0.0.1:7400") as client:
-        client.put("greeting", "hello")
-
-Every method runs the method of `client.Client` with the same name and arguments, and returns when it is done.
-
-Any number of threads may use the client. Their calls share frames on an event loop in a background thread;
-a caller that is alone talks to the node itself. Ctrl-C cancels the operation in progress. A write may then
-have taken effect.
+Each method runs the `Client` method of the same name and waits for its result. Calls from several threads
+share frames on an event loop in a background thread, while a lone caller talks to the node from its own
+thread.
 """
 
 from __future__ import annotations
@@ -65,7 +60,7 @@ T = TypeVar("T")
 def _single(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingClient, P], T]:
-    """For a method that submits one operation and awaits nothing else."""
+    """Turns a method that awaits only one operation into one that can run in the caller's thread."""
 
     @wraps(method)
     def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -84,20 +79,27 @@ def _single(
 
 
 class BlockingWatch(WatchAdapter[Event | Mark]):
-    """Iterates over the changes of a range of keys. Close it, or use it in a `with` statement."""
+    """A blocking iterator over the changes to a range of keys, returned by `BlockingClient.watch`.
+
+    It yields the same items as `Watch`. Close it, or use it in a `with` statement.
+    """
 
     def __init__(self, thread: LoopThread, watch: Watch, client: BlockingClient | None = None) -> None:
         super().__init__(thread, watch, client)
 
     @property
     def points(self) -> tuple[WatchPoint, ...]:
-        """Where to resume: pass this as `from_` to a later watch to continue after the last item."""
+        """The position after the last item read. Pass it as `from_` to a later watch to resume there."""
         points: tuple[WatchPoint, ...] = self._inner.points
         return points
 
 
 class BlockingClient(Adapter[Client]):
-    """The blocking form of `Client`, with the same methods. Create it with `connect_blocking`."""
+    """The blocking form of `Client`, with the same methods. Create it with `connect_blocking`.
+
+    Any number of threads may share the client. Ctrl-C cancels the operation in progress, although a cancelled
+    write may still have taken effect.
+    """
 
     def __init__(self, thread: LoopThread, client: Client, own_thread: Any = None) -> None:
         super().__init__(thread, client)
@@ -112,7 +114,7 @@ class BlockingClient(Adapter[Client]):
         self._finalizer.atexit = False
 
     def _in_this_process(self) -> BlockingClient:
-        """The client whose `_thread` and `_client` this process may use."""
+        """Returns the client whose `_thread` and `_client` this process may use."""
         return self
 
     get = _single(Client.get)
@@ -132,17 +134,17 @@ class BlockingClient(Adapter[Client]):
 
     @property
     def devices(self) -> BlockingDevices:
-        """See `Client.devices`."""
+        """The API for the device documents in this client's namespace."""
         return BlockingDevices(self)
 
     @property
     def rollouts(self) -> BlockingRollouts:
-        """See `Client.rollouts`."""
+        """The API for staged rollouts of device settings in this client's namespace."""
         return BlockingRollouts(self)
 
     @property
     def changes(self) -> BlockingChangeQueues:
-        """See `Client.changes`."""
+        """The API for the change queues of this client's namespace."""
         return BlockingChangeQueues(self)
 
     @property
@@ -152,22 +154,24 @@ class BlockingClient(Adapter[Client]):
 
     @property
     def token(self) -> bytes:
-        """See `Client.token`."""
+        """The session token, which records what this client has seen. See `Client.token`."""
         return self._call(lambda: self._client.token)
 
     def merge_token(self, token: bytes) -> None:
-        """See `Client.merge_token`."""
+        """Merges another client's `token`, so that `SESSION` reads also see what that client had seen."""
         self._call(lambda: self._client.merge_token(token))
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Runs `work(client)` on the client's event loop and returns its result.
+        """Runs `work` with the underlying asyncio `Client` on its event loop, and returns the result.
 
-        Use it to run many operations at the same time:
+        Use it to run many operations concurrently:
 
-            async def work(client):
-                return await asyncio.gather(*(client.increment(name) for name in names))
+        ```python
+        async def work(client):
+            return await asyncio.gather(*(client.increment(name) for name in names))
 
-            results = blocking_client.run(work)
+        results = blocking_client.run(work)
+        ```
         """
         return self._thread.run(work(self._client))
 
@@ -199,21 +203,22 @@ class BlockingClient(Adapter[Client]):
             raise InvalidTypeError(Reason.INVALID, message)
 
         async def __aexit__(self, *_: object) -> None:
-            """Never called. Python looks it up before it calls `__aenter__`."""
+            """Exists only because Python looks it up before it calls `__aenter__`."""
 
     def __repr__(self) -> str:
         return f"<BlockingClient {self._client!r}>"
 
 
 class _ClientPerProcess(BlockingClient):
-    """The client of `wait=False`. In each process it represents a client that the first call there starts."""
+    """The client for `wait=False`. It starts a separate client in each process, on the first call there."""
 
     def __init__(self, start: Callable[[], BlockingClient], namespace: str) -> None:
         self._birth = fork_guard.OwnerProcess()  # refuses to be pickled
         self._start = start
         self._namespace = namespace
         self._is_closed = False
-        # Both by the count of forks. What the parent left is kept as it is: its lock may be held for ever.
+        # Both are keyed by fork count. The parent's entries are left alone, because its lock may never be
+        # released.
         self._started: dict[int, BlockingClient] = {}
         self._locks: dict[int, threading.RLock] = {}
 
@@ -232,7 +237,7 @@ class _ClientPerProcess(BlockingClient):
         return self._locks.setdefault(fork_guard.count(), threading.RLock())
 
     def __getattr__(self, name: str) -> Any:
-        """The parts that the methods of `BlockingClient` use are those of this process."""
+        """Forwards the attributes that `BlockingClient` methods need to this process's client."""
         if name not in {"_thread", "_client", "_inner"}:
             raise AttributeError(f"'BlockingClient' object has no attribute {name!r}", name=name, obj=self)
         return getattr(self._in_this_process(), name)
@@ -266,15 +271,17 @@ def connect_blocking(
     near_cache: NearCache | None = None,
     wait: bool | None = None,
 ) -> BlockingClient:
-    """Connects to a cluster, for programs without an event loop.
+    """Connects to a cluster and returns a `BlockingClient`, for programs without an event loop.
 
-        with holdfast.connect_blocking("10.0.0.1:7400,10.0.0.2:7400") as client:
-            client.put("greeting", "hello")
+    ```python
+    with holdfast.connect_blocking("10.0.0.1:7400,10.0.0.2:7400") as client:
+        client.put("greeting", "hello")
+    ```
 
-    Arguments and errors are those of `holdfast.connect`.
+    The arguments and errors are the same as for `holdfast.connect`.
 
-    With `wait=False` the client can be created when a module is imported. It starts nothing until its first
-    call. If the program forks, before or after that, each process gets its own connections and session.
+    With `wait=False` you can create the client at import time, because it starts nothing until its first
+    call. If the program forks, before or after that call, each process gets its own connections and session.
     """
     # These load gRPC, which the blocking fake does not need.
     from holdfast._blocking.own_thread import OwnThread

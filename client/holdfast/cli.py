@@ -1,4 +1,4 @@
-"""`python -m holdfast.cli`, and the script of earlier installations. The command line is `holdfast_cli`."""
+"""Forwards `python -m holdfast.cli`, and scripts installed by earlier releases, to `holdfast_cli`."""
 
 from holdfast_cli import main
 

@@ -1,15 +1,10 @@
 """The asyncio client.
 
-    async with holdfast.connect("127.0.0.1:7400") as client:
-        await client.put("device/7/interval", "30", ttl=3600)
-        reading = await client.get("device/7/interval", level=holdfast.Level.SESSION)
-
 Invariant: every method ends by its deadline. It returns a result, or raises a HoldfastError whose `outcome`
-shows whether the operation may have had an effect. Operations that run at the same time (`asyncio.gather`)
-have no defined order.
+shows whether the operation may have had an effect.
 
-The methods check arguments, submit operations to the session and name the results. `_bulk` carries out lists
-and ranges of keys, `_session` routes and retries, and `_shared/protocol/wire.py` encodes.
+The methods validate arguments, submit operations to the session and convert the results. `_bulk` handles
+lists and ranges of keys, `_session` routes and retries, and `_shared/protocol/wire.py` encodes.
 """
 
 from __future__ import annotations
@@ -103,17 +98,31 @@ _BOUNDED = (None, Level.BOUNDED)
 
 
 class Client:
-    """A connection to a cluster, with one session. Create it with `connect` and use it in one event loop.
+    """An asyncio client for one namespace of a cluster. Create it with `holdfast.connect`.
 
-    All methods take these arguments:
-        key: str (sent as UTF-8) or bytes, 1 to 1024 bytes.
-        timeout_s: seconds until the call fails. Default: the client's. The client retries within this time.
+    ```python
+    async with holdfast.connect("127.0.0.1:7400") as client:
+        await client.put("device/7/interval", "30", ttl=3600)
+        reading = await client.get("device/7/interval")
+    ```
 
-    All methods can raise these errors (`holdfast.errors` has the full list):
-        InvalidError: an argument is wrong; nothing was sent.
-        RefusedError: the operation had no effect. DeadlineError, UnavailableError and BusyError are kinds of
-            it.
-        UnknownOutcomeError: a write may have taken effect. Reads never raise this.
+    A client has one session and belongs to one event loop. Concurrent operations, such as those started by
+    `asyncio.gather`, take effect in no defined order.
+
+    A key is a `str`, which is sent as UTF-8, or `bytes`, and is 1 to 1024 bytes long. The client retries an
+    operation until its `timeout_s` has passed, which defaults to the client's timeout.
+
+    Any operation can raise the following errors. `holdfast.errors` has the full list.
+
+    - `InvalidError`: An argument is invalid.
+    - `RefusedError`: The operation had no effect. Subclasses include `DeadlineError`, `UnavailableError` and
+      `BusyError`.
+    - `UnknownOutcomeError`: A write may or may not have taken effect. Reads never raise this error.
+
+    Attributes:
+        namespace: The namespace of all operations.
+        level: The default consistency level of reads.
+        timeout_s: The default timeout of operations, in seconds.
     """
 
     def __init__(
@@ -139,7 +148,7 @@ class Client:
 
     @property
     def devices(self) -> Devices:
-        """The device documents of the namespace."""
+        """The API for the device documents in this client's namespace."""
         from holdfast.devices import Devices, _remote  # most programs never load them
 
         if self._near_devices:
@@ -148,14 +157,14 @@ class Client:
 
     @property
     def rollouts(self) -> Rollouts:
-        """The rollouts of the namespace, which change the settings of many devices in stages."""
+        """The API for staged rollouts of device settings in this client's namespace."""
         from holdfast.rollouts import Rollouts
 
         return Rollouts(self)
 
     @property
     def changes(self) -> ChangeQueues:
-        """The change queues of the namespace."""
+        """The API for the change queues of this client's namespace."""
         from holdfast.changes import ChangeQueues, _remote
 
         # The fake overrides this, so the backend is a session here.
@@ -174,18 +183,21 @@ class Client:
     ) -> Reading:
         """Reads the value of a key.
 
-        Example: `value = (await client.get("greeting")).value`, which is None if the key does not exist.
+        ```python
+        if reading := await client.get("greeting"):
+            print(reading.value, reading.revision)
+        ```
 
         Args:
-            key: the key to read.
-            level: how fresh the value must be; see `Level`. Default: the client's level, or BOUNDED if
-                bound_ms is given.
-            bound_ms: the greatest age the value may have, for BOUNDED reads: 1 to 3 600 000.
-            or_linearizable: for BOUNDED reads: if no replica can prove the bound, read at level LINEARIZABLE.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The key to read.
+            level: How fresh the value must be. Defaults to the client's level, or to `BOUNDED` if `bound_ms`
+                is given.
+            bound_ms: How stale a `BOUNDED` read may be, from 1 to 3,600,000 milliseconds.
+            or_linearizable: Fall back to a `LINEARIZABLE` read if no replica can guarantee `bound_ms`.
+            timeout_s: Overrides the client's timeout.
 
         Returns:
-            The value with its revision and remaining time to live. It is false if the key does not exist.
+            The value, its revision and its time to live. For a missing key, it is falsy and `value` is None.
         """
         if running_loop() is not self._home.loop:
             self._home.check()
@@ -220,26 +232,28 @@ class Client:
     ) -> PutResult:
         """Writes the value of a key.
 
-        Example: `await client.put("lock/backup", "host-3", ttl=30, if_absent=True)`
+        ```python
+        await client.put("lock/backup", "host-3", ttl=30, if_absent=True)
+        ```
 
         Args:
-            key: the key to write.
-            value: str (sent as UTF-8) or bytes, at most 1 MiB.
-            ttl_ms: time to live in milliseconds, 10 ms to 10 years. Default: the key does not expire, even if
-                its previous value did.
-            ttl: time to live in seconds or as a timedelta, instead of ttl_ms.
-            if_revision: write only if the key has exactly this revision; 0: only if it does not exist.
-            if_absent: write only if the key does not exist.
-            if_present: write only if the key exists.
-            return_previous: return the value that was replaced.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The key to write.
+            value: The value, at most 1 MiB. A `str` is sent as UTF-8.
+            ttl_ms: The time to live in milliseconds, from 10 ms to 10 years. By default the key does not
+                expire, even if its previous value had a time to live.
+            ttl: The time to live in seconds or as a `timedelta`, instead of `ttl_ms`.
+            if_revision: Write only if the key has exactly this revision. A missing key has revision 0.
+            if_absent: Write only if the key does not exist.
+            if_present: Write only if the key exists.
+            return_previous: Return the value that was replaced.
+            timeout_s: Overrides the client's timeout.
 
         Returns:
             The key's new revision, and the previous value if requested.
 
         Raises:
-            ConditionFailedError: the condition did not hold; `.revision` is the key's current revision.
-            UnknownOutcomeError: the write may have taken effect: read the key before you retry it.
+            ConditionFailedError: The condition did not hold. The error has the key's current `revision`.
+            UnknownOutcomeError: The write may have taken effect. Read the key before you retry.
         """
         if running_loop() is not self._home.loop:
             self._home.check()
@@ -266,19 +280,19 @@ class Client:
         return_previous: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes a key. Its row in a database stays: see `remove`.
+        """Deletes a key from the cluster. To delete its write-behind database row too, use `remove`.
 
         Args:
-            key: the key to delete.
-            if_revision: delete only if the key has exactly this revision.
-            return_previous: return the deleted value.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The key to delete.
+            if_revision: Delete only if the key has exactly this revision.
+            return_previous: Return the deleted value.
+            timeout_s: Overrides the client's timeout.
 
         Returns:
-            A result that is true if the key existed.
+            A result that is truthy if the key existed.
 
         Raises:
-            ConditionFailedError: the key has another revision; `.revision` is its current one.
+            ConditionFailedError: The revision did not match. The error has the key's current `revision`.
         """
         check_put_conditions(if_revision, False, False)
         kind = wire.delete(if_revision, return_previous)
@@ -288,7 +302,11 @@ class Client:
     async def remove(
         self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None
     ) -> DeleteResult:
-        """As `delete`, and write-behind deletes the key's row, even if the key is not in the cluster."""
+        """Deletes a key, and has write-behind delete its database row.
+
+        The row is deleted even if the key is not in the cluster. The arguments, result and errors are the
+        same as for `delete`.
+        """
         check_put_conditions(if_revision, False, False)
         self._home.check()
         await self._backend.wait_for_cluster(self._timeout(timeout_s))
@@ -308,21 +326,26 @@ class Client:
     ) -> PutResult:
         """Writes a key only if it still has the given revision.
 
-        Use it to change a value that other clients may change too:
+        Use it to update a value that other clients may also change:
 
-            reading = await client.get("config")
-            await client.compare_and_set("config", reading.revision, edited(reading.value))
+        ```python
+        reading = await client.get("config")
+        await client.compare_and_set("config", reading.revision, edited(reading.value))
+        ```
 
         Args:
-            key: the key to write.
-            revision: the revision the key must have; 0: the key must not exist.
-            value: the new value.
-            ttl_ms: time to live in milliseconds. Default: the key does not expire.
-            ttl: time to live in seconds or as a timedelta, instead of ttl_ms.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The key to write.
+            revision: The revision that the key must have, or 0 if the key must not exist.
+            value: The new value.
+            ttl_ms: The time to live in milliseconds. By default the key does not expire.
+            ttl: The time to live in seconds or as a `timedelta`, instead of `ttl_ms`.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The key's new revision.
 
         Raises:
-            ConditionFailedError: the key has another revision; `.revision` is its current one.
+            ConditionFailedError: The revision did not match. The error has the key's current `revision`.
         """
         revision = checked_revision("compare_and_set.revision", revision)
         body, lifetime = value_bytes(value), ttl_in_ms(ttl_ms, ttl, "compare_and_set.ttl_ms")
@@ -341,24 +364,24 @@ class Client:
         ttl: float | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> IncrementResult:
-        """Adds a number to a key that holds a decimal integer (64 bits, signed).
+        """Atomically adds to a counter, which is a signed 64-bit integer stored as decimal text.
 
         Args:
-            key: the key to change.
-            by: the number to add; may be negative.
-            initial: the value that an absent key counts as, before `by` is added.
-            minimum: refuse the increment if the new value would be smaller.
-            maximum: refuse the increment if the new value would be greater.
-            ttl_ms: time to live in milliseconds if the key is created. An existing key keeps its own.
-            ttl: time to live in seconds or as a timedelta, instead of ttl_ms.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The counter's key.
+            by: The number to add, which may be negative.
+            initial: The value to which `by` is added if the key does not exist.
+            minimum: Refuse the increment if the new value would be below this.
+            maximum: Refuse the increment if the new value would be above this.
+            ttl_ms: The time to live in milliseconds if the key is created. An existing key keeps its expiry.
+            ttl: The time to live in seconds or as a `timedelta`, instead of `ttl_ms`.
+            timeout_s: Overrides the client's timeout.
 
         Returns:
             The new value and revision.
 
         Raises:
-            ConditionFailedError: the new value would be outside minimum..maximum.
-            RefusedError: WRONG_TYPE: the stored value is not a decimal integer.
+            ConditionFailedError: The new value would be out of bounds.
+            RefusedError: The stored value is not a decimal integer (reason `WRONG_TYPE`).
         """
         check_addition("increment", by, initial, minimum, maximum)
         lifetime = ttl_in_ms(ttl_ms, ttl, "increment.ttl_ms")
@@ -376,10 +399,11 @@ class Client:
     ) -> int:
         """Changes the time to live of an existing key. The value and its revision stay the same.
 
-        Without ttl_ms or ttl the key no longer expires.
+        Pass `ttl_ms` in milliseconds, or `ttl` in seconds or as a `timedelta`. With neither, the key no
+        longer expires.
 
         Returns:
-            The revision of this change; 0 if the key does not exist.
+            The revision of this change, or 0 if the key does not exist.
         """
         result = await self._write(key, wire.touch(ttl_in_ms(ttl_ms, ttl, "touch.ttl_ms")), timeout_s)
         return result.revision
@@ -395,25 +419,24 @@ class Client:
         or_linearizable: bool = False,
         timeout_s: float | None = None,
     ) -> list[Reading]:
-        """Reads many keys. Each is read separately, as by `get`, but they share requests and so are much
-        faster.
+        """Reads many keys in batches, which is much faster than reading them one at a time.
 
-        The values are not from one point in time. Use `scan_page` or `txn` for that.
+        Each key is read independently, so the values are not a snapshot. Use `scan_page` or `txn` if you need
+        one.
 
         Args:
-            keys: the keys to read; any number.
-            level: as for `get`.
-            bound_ms: as for `get`.
-            or_linearizable: as for `get`.
-            timeout_s: seconds for all keys together. Default: the client's timeout, restarted by every
-                answer.
+            keys: Any number of keys.
+            level: The consistency level, as in `get`.
+            bound_ms: How stale a `BOUNDED` read may be, as in `get`.
+            or_linearizable: Fall back to a `LINEARIZABLE` read if no replica can guarantee `bound_ms`.
+            timeout_s: The timeout for the whole call. By default the client's timeout applies, and restarts
+                after every response.
 
         Returns:
             One reading for each key, in the order given.
 
         Raises:
-            SomeFailedError: at least one read failed. `.outcomes` has a Reading or a HoldfastError for each
-                key.
+            SomeFailedError: At least one read failed. Its `outcomes` has a result or an error for each key.
         """
         self._home.check()
         raws = many.keys_of(keys)
@@ -440,25 +463,23 @@ class Client:
         ttl: float | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> list[PutResult]:
-        """Writes many keys. Each is written separately, as by `put`, but they share requests and so are much
-        faster.
+        """Writes many keys in batches, which is much faster than writing them one at a time.
 
-        This is not a transaction: some writes may succeed and others fail. Use `txn` to write all keys or
-        none.
+        This is not a transaction, so some writes may succeed while others fail. Use `txn` to write
+        atomically.
 
         Args:
-            items: a dict, or pairs (key, value). They take effect in any order.
-            ttl_ms: time to live of each key in milliseconds. Default: the keys do not expire.
-            ttl: time to live in seconds or as a timedelta, instead of ttl_ms.
-            timeout_s: seconds for all items together. Default: the client's timeout, restarted by every
-                answer.
+            items: A dict, or `(key, value)` pairs. The writes may take effect in any order.
+            ttl_ms: The time to live of each key in milliseconds. By default the keys do not expire.
+            ttl: The time to live in seconds or as a `timedelta`, instead of `ttl_ms`.
+            timeout_s: The timeout for the whole call. By default the client's timeout applies, and restarts
+                after every response.
 
         Returns:
             One result for each item, in the order given.
 
         Raises:
-            SomeFailedError: at least one write failed. `.outcomes` has a PutResult or a HoldfastError for
-                each item.
+            SomeFailedError: At least one write failed. Its `outcomes` has a result or an error for each item.
         """
         self._home.check()
         lifetime = ttl_in_ms(ttl_ms, ttl, "put.ttl_ms")
@@ -491,26 +512,25 @@ class Client:
         or_linearizable: bool = False,
         timeout_s: float | None = None,
     ) -> Page:
-        """Reads one page of a range of keys, in key order. `scan` reads all pages.
+        """Reads one page of a range of keys, in key order. Use `scan` to read all pages.
 
-        All items of a page are from the same state of one shard. A page ends at `limit` items, at about 1 MiB
-        of values, or at the end of its shard. So it may have fewer items than `limit`, or none, and still
-        have a `next`.
+        A page is a consistent snapshot of part of one shard. It ends at `limit` items, at about 1 MiB of
+        values, or at the end of the shard, so even a short or empty page may have a `next`.
 
-        In a hashed namespace the keys of one unit are in order, and units are ordered by their hash. If the
-        range spans several units, every shard is searched; each page then checks at most 2000 keys.
+        In a hashed namespace, the keys of one unit are in order and units are ordered by their hash. If the
+        range spans several units, every shard is searched, and each page examines at most 2000 keys.
 
         Args:
-            prefix: read the keys that start with this.
-            start: read the keys from this one on, instead of prefix.
-            end: read the keys before this one, instead of prefix.
-            limit: the greatest number of items, 1 to 1000.
-            from_: `next` of the previous page. Default: the start of the range.
-            keys_only: leave out the values.
-            level: as for `get`.
-            bound_ms: as for `get`.
-            or_linearizable: as for `get`.
-            timeout_s: seconds until the call fails. Default: the client's.
+            prefix: Read the keys with this prefix.
+            start: The start of the range (inclusive), instead of `prefix`.
+            end: The end of the range (exclusive), instead of `prefix`.
+            limit: The maximum number of items, from 1 to 1000.
+            from_: The previous page's `next`. By default the page begins at the start of the range.
+            keys_only: Omit the values.
+            level: The consistency level, as in `get`.
+            bound_ms: How stale a `BOUNDED` read may be, as in `get`.
+            or_linearizable: Fall back to a `LINEARIZABLE` read if no replica can guarantee `bound_ms`.
+            timeout_s: Overrides the client's timeout.
         """
         self._home.check()
         keys = key_range(prefix, start, end)
@@ -536,11 +556,14 @@ class Client:
     ) -> AsyncIterator[Item]:
         """Iterates over a range of keys in order.
 
-        Example: `async for item in client.scan(prefix="device/7/"): ...`
+        ```python
+        async for item in client.scan(prefix="device/7/"):
+            print(item.key, item.value)
+        ```
 
-        It reads page after page, also across shards. Each page is consistent, but the pages are not from one
-        point in time. `limit` ends the scan after that many items, and `timeout_s` applies to each page. The
-        other arguments are those of `scan_page`, which also explains the order in a hashed namespace.
+        The scan reads one page at a time, across shards. Each page is consistent, but the scan as a whole is
+        not a snapshot. `limit` caps the total number of items, and `timeout_s` applies to each page.
+        `scan_page` describes the other arguments and the order in a hashed namespace.
         """
         if limit is not None and whole(limit, "scan.limit") < 0:
             raise invalid("scan.limit", f"must not be negative, but is {limit}")
@@ -580,17 +603,17 @@ class Client:
         atomic: bool = False,
         timeout_s: float | None = None,
     ) -> int:
-        """Deletes all keys of a range. Give a prefix, a start or an end; `prefix=""` deletes all keys.
+        """Deletes all keys in a range. At least one of `prefix`, `start` and `end` is required.
+
+        By default it deletes up to 1000 keys at a time. If a step fails, earlier steps are not undone.
 
         Args:
-            prefix: delete the keys that start with this.
-            start: delete the keys from this one on, instead of prefix.
-            end: delete the keys before this one, instead of prefix.
-            atomic: delete all keys in one step. This is refused if there are more than 1000 keys, or if they
-                are in more than one shard. In a hashed namespace only the keys of one unit are always in one
-                shard.
-                Default: delete in steps of up to 1000 keys; if a step fails, the steps before it remain done.
-            timeout_s: seconds for each step. Default: the client's.
+            prefix: Delete the keys with this prefix. An empty prefix deletes all keys.
+            start: The start of the range (inclusive), instead of `prefix`.
+            end: The end of the range (exclusive), instead of `prefix`.
+            atomic: Delete all keys in one step. This is refused if there are more than 1000 keys or they span
+                several shards. In a hashed namespace, only the keys of one unit are sure to share a shard.
+            timeout_s: The timeout for each step. Defaults to the client's timeout.
 
         Returns:
             The number of deleted keys.
@@ -613,30 +636,32 @@ class Client:
         *,
         timeout_s: float | None = None,
     ) -> TxnResult:
-        """Executes a transaction: the steps of `then` if all compares hold, otherwise those of `otherwise`.
+        """Atomically runs the steps in `then` if all conditions hold, and the steps in `otherwise` if not.
 
-        Either all steps take effect or none. Example, which moves a value if the target is free:
+        This example moves a value if the target key is free:
 
-            moved = await client.txn(
-                [Compare.absent("new")],
-                [Step.put("new", value), Step.delete("old")],
-            )
+        ```python
+        moved = await client.txn(
+            [Compare.absent("new")],
+            [Step.put("new", value), Step.delete("old")],
+        )
+        ```
 
-        All keys must be in one shard; keys of one unit always are. Otherwise the transaction is refused with
-        reason CROSS_SHARD.
+        All keys must be in one shard, which is always true for the keys of one unit.
 
         Args:
-            compares: the conditions. Default: none, so `then` is executed.
-            then: the steps to execute if all compares hold.
-            otherwise: the steps to execute if a compare does not hold.
-            timeout_s: seconds until the call fails. Default: the client's.
+            compares: The conditions. If there are none, `then` runs.
+            then: The steps to run if all conditions hold.
+            otherwise: The steps to run if any condition does not hold.
+            timeout_s: Overrides the client's timeout.
 
         Returns:
-            The results of the executed steps. It is true if all compares held.
+            A result that is truthy if all conditions held, with the results of the steps that ran.
 
         Raises:
-            InvalidError: it is empty, or has more than 128 compares, 128 steps or 1 MiB.
-            ConditionFailedError: a condition of a step did not hold; no step took effect.
+            InvalidError: The transaction is empty, or exceeds 128 conditions, 128 steps or 1 MiB.
+            ConditionFailedError: A step's own condition did not hold, so no step took effect.
+            RefusedError: The keys are in different shards (reason `CROSS_SHARD`).
         """
         self._home.check()
         conditions = txn_parts("txn.compares", compares, Compare)
@@ -671,27 +696,29 @@ class Client:
         with_previous: bool = False,
         keys_only: bool = False,
     ) -> Watch:
-        """Watches a range of keys: returns an async iterator over their changes.
+        """Returns an iterator over the changes to a range of keys, or by default to all keys.
 
-            async with client.watch(prefix="device/") as changes:
-                async for change in changes:
-                    print(change.kind, change.key, change.value)
+        ```python
+        async with client.watch(prefix="device/") as changes:
+            async for change in changes:
+                print(change.kind, change.key, change.value)
+        ```
 
-        The watch survives the loss of nodes, and splits and moves of shards, without missing or repeating a
-        change. Changes are in order within a shard, not between shards. Close the watch, as `async with`
-        does. In a hashed namespace a range of several units is watched in every shard.
+        The watch survives node failures and shard splits and moves without missing or repeating a change.
+        Changes are ordered within a shard, but not across shards. In a hashed namespace, a range of several
+        units is watched in every shard. Close the watch when you are done, or use it as a context manager.
 
         Args:
-            prefix: watch the keys that start with this. Without prefix, start and end: all keys.
-            start: watch the keys from this one on, instead of prefix.
-            end: watch the keys before this one, instead of prefix.
-            from_: `points` of an earlier watch, to resume there. Default: start with the next change
-                after the shard has accepted the watch, which takes a moment.
-            or_snapshot: if `from_` is not given or too old, first report all existing keys as SNAPSHOT
-                events, between two marks (see `Mark`). Without it, a `from_` that is too old raises reason
-                COMPACTED.
-            with_previous: events include the value before the change, if the shard still has it.
-            keys_only: events do not include values.
+            prefix: Watch the keys with this prefix.
+            start: The start of the range (inclusive), instead of `prefix`.
+            end: The end of the range (exclusive), instead of `prefix`.
+            from_: The `points` of an earlier watch to resume from. By default the watch starts when the shard
+                accepts it, which takes a moment.
+            or_snapshot: If `from_` is missing or too old, first deliver all existing keys as `SNAPSHOT`
+                events between two `Mark` items. Otherwise a `from_` that is too old fails with reason
+                `COMPACTED`.
+            with_previous: Include the previous value in each event, if the shard still has it.
+            keys_only: Omit the values from events.
         """
         self._home.check()
         return Watch(
@@ -708,14 +735,15 @@ class Client:
 
     @property
     def token(self) -> bytes:
-        """What this session has read and written, as bytes.
+        """The session token, which records what this client has read and written.
 
-        Pass it to another client with `merge_token` or `connect(session=...)`. Reads of that client at level
-        SESSION then see everything this client has seen, except for answers that have no token, such as
-        those of `devices.list`. Those count once this client has read their shards linearizably.
+        Pass it to another client with `merge_token` or `connect(session=...)`. That client's `SESSION` reads
+        then see everything that this client has seen. Responses without a token, such as those of
+        `devices.list`, are covered only after this client has read their shards linearizably.
 
         Raises:
-            HoldfastError: BAD_TOKEN: the session has used more key ranges than a token can hold (1024).
+            RefusedError: The session has used more than the 1024 key ranges that a token can hold (reason
+                `BAD_TOKEN`).
         """
         token = self._backend.seen.exported()
         if token is None:
@@ -724,12 +752,13 @@ class Client:
         return wire.token_bytes(token)
 
     def merge_token(self, token: bytes) -> None:
-        """Adds the token of another session: reads at level SESSION now also see what that session has seen.
+        """Merges another client's `token`, so that `SESSION` reads also see what that client had seen.
 
-        A token that claims more than the cluster has costs one LINEARIZABLE read in each shard that it names.
+        A token that is ahead of the cluster costs one `LINEARIZABLE` read in each shard that it names.
 
         Raises:
-            HoldfastError: BAD_TOKEN: these bytes are not a token, or it belongs to another cluster.
+            RefusedError: The bytes are not a token, or the token belongs to another cluster (reason
+                `BAD_TOKEN`).
         """
         with _as_bad_token():
             self._backend.seen.add_imported(wire.token_from_bytes(session_token(token)))
@@ -737,8 +766,9 @@ class Client:
     async def aclose(self) -> None:
         """Closes the client and its watches. May be called more than once.
 
-        Operations in progress fail: writes that were already sent with UnknownOutcomeError, all others as
-        refused. Only invalidations, refreshes and releases of locks get up to `timeout_s` to finish.
+        Operations in progress fail. Writes that were already sent raise `UnknownOutcomeError`, and all others
+        are refused. Only cache invalidations, cache refreshes and lock releases get up to `timeout_s` to
+        finish.
         """
         if self._home.is_closed:
             return
@@ -785,7 +815,7 @@ class Client:
 
 
 def checked_default_level(level: Level) -> Level:
-    """The level of a client. Raises InvalidError."""
+    """Validates and returns a client's default read level. Raises `InvalidError` for `BOUNDED`."""
     level = checked_level(level)
     if level is Level.BOUNDED:
         raise invalid("level", "BOUNDED cannot be the default: pass bound_ms to each read instead")
@@ -793,7 +823,10 @@ def checked_default_level(level: Level) -> Level:
 
 
 def merge_token(own: Token, other: bytes) -> bool:
-    """Adds the token of another session. False: not all of it fits. Raises HoldfastError."""
+    """Merges an encoded session token into `own`, and returns False if not all of it fits.
+
+    Raises `RefusedError` with reason `BAD_TOKEN` if the token is invalid.
+    """
     with _as_bad_token():
         return own.merge(wire.token_from_bytes(session_token(other)))
 
@@ -811,7 +844,5 @@ def _value(result: wire.Result) -> bytes | None:
 
 
 def shard_of(client: Client, key: str | bytes) -> Shard | None:
-    """The shard that serves a key, according to the client's shard map; None if the namespace is unknown.
-    For tools.
-    """
+    """Returns the shard that serves a key, or None if the namespace is not in the client's shard map."""
     return client._backend.map.locate(client.namespace, key_bytes(key))

@@ -1,39 +1,43 @@
-"""Exceptions of the SDK, grouped by what the caller can do next.
+"""The SDK's exceptions, grouped by what the caller can do next.
 
-    HoldfastError              has .reason, .outcome and details such as .retry_after_ms
-    ├── RefusedError           the operation had no effect and never will: it is safe to try again
-    │   ├── InvalidError       an argument is outside its bounds; .field names it
-    │   │   ├── TlsError       a certificate file or the handshake is wrong
-    │   │   ├── MethodNotSupportedError   the cluster must be upgraded first
-    │   │   └── InvalidTypeError   an argument has the wrong type; also a TypeError
-    │   ├── ConditionFailedError   a condition did not hold; .revision is the key's current revision
-    │   ├── UnauthenticatedError   the API token is missing, unknown, expired or revoked
-    │   ├── PermissionDeniedError  the user lacks the permission
-    │   ├── DeadlineError      no answer in time; also a TimeoutError
-    │   ├── UnavailableError   no node can serve the key now; also a ConnectionError
-    │   │   └── NoQuorumError  the shard has lost its majority
-    │   ├── ClientUnusableError   the client is closed or used where it cannot work; also a RuntimeError
-    │   ├── BusyError          the cluster or the client is overloaded; wait .retry_after_ms
-    │   ├── OutOfSpaceError    the namespace is full and does not evict
-    │   └── (every other reason raises RefusedError itself; see .reason)
-    ├── UnknownOutcomeError    the write may have taken effect: read before you retry it
-    ├── PreviousNotKeptError   the write took effect once; its previous value is no longer available
-    └── SomeFailedError        some of many operations failed; .outcomes has the result of each
+```text
+HoldfastError                        has .reason, .outcome and details such as .retry_after_ms
+├── RefusedError                     the operation had no effect, so it is safe to retry
+│   ├── InvalidError                 an argument is invalid; .field names it
+│   │   ├── TlsError                 a certificate file is unusable, or the handshake failed
+│   │   ├── MethodNotSupportedError  the cluster must be upgraded first
+│   │   └── InvalidTypeError         an argument has the wrong type; also a TypeError
+│   ├── ConditionFailedError         a condition did not hold; .revision is the current revision
+│   ├── UnauthenticatedError         the API token is missing, unknown, expired or revoked
+│   ├── PermissionDeniedError        the user lacks the permission
+│   ├── DeadlineError                no node responded in time; also a TimeoutError
+│   ├── UnavailableError             no node can serve the key now; also a ConnectionError
+│   │   └── NoQuorumError            the shard has lost its majority
+│   ├── ClientUnusableError          the client is closed or cannot work here; also a RuntimeError
+│   ├── BusyError                    the cluster or the client is overloaded; wait .retry_after_ms
+│   ├── OutOfSpaceError              the namespace is full and does not evict
+│   └── (every other reason raises RefusedError itself; see .reason)
+├── UnknownOutcomeError              the write may have taken effect; read before you retry it
+├── PreviousNotKeptError             the write took effect once, but its previous value is lost
+└── SomeFailedError                  part of a batch failed; .outcomes has each result
+```
 
-A write that only one client may win:
+This example handles a write that only one client may win:
 
-    try:
-        await client.put("seat/12", "anna", if_absent=True)
-    except holdfast.ConditionFailedError:
-        ...  # the seat is taken
-    except holdfast.UnknownOutcomeError:
-        ...  # read the key to find out
+```python
+try:
+    await client.put("seat/12", "anna", if_absent=True)
+except holdfast.ConditionFailedError:
+    ...  # the seat is taken
+except holdfast.UnknownOutcomeError:
+    ...  # read the key to find out
+```
 
-Invariant: only refused errors are also a TimeoutError or a ConnectionError. Retry decorators retry a call
-that raises one of these, and retrying a write with an unknown outcome could apply it twice.
+Only subclasses of `RefusedError` also inherit from `TimeoutError` or `ConnectionError`. Retry decorators
+commonly retry those two, and retrying a write with an unknown outcome could apply it twice.
 
-Nodes create the same errors and send them as protobuf; `Reason` has the numbers of types.proto. Use `error`
-to create one: it picks the class that fits the reason and the outcome.
+Nodes create the same errors and send them as protobuf. To create one yourself, call `error`, which picks the
+class that fits the reason and the outcome.
 """
 
 from __future__ import annotations
@@ -73,8 +77,9 @@ __all__ = [
 
 
 class Reason(IntEnum):
-    """Why an operation failed. The numbers are those of types.proto; docs/reference/errors.md explains
-    each.
+    """The reason why an operation failed.
+
+    The numbers match `types.proto`, and docs/reference/errors.md explains each reason.
     """
 
     INVALID = 1
@@ -107,21 +112,21 @@ class Reason(IntEnum):
 
 
 class HoldfastError(Exception):
-    """Base class of all errors of the SDK.
+    """The base class of the errors that client operations raise.
 
     Attributes:
-        reason: why the operation failed; compare it with the members of `Reason`.
-        outcome: REFUSED: it had no effect. UNKNOWN: it may have taken effect. None: it took effect, but its
-            previous value is lost (PREVIOUS_NOT_KEPT).
-        message: explanation for people; the wording may change between releases. Secrets in it are ***.
-        field: the invalid argument or request field, for INVALID.
-        retry_after_ms: how long to wait before the next attempt, for BUSY; 0 if the node gave no time.
-        leader: gRPC address of the shard's leader, for NOT_LEADER; empty if unknown.
-        shards: the shards that serve the key or range now, for WRONG_SHARD and CROSS_SHARD.
-        shards_omitted: how many more of them the error had no room for.
-        applied_index: the last log index the replica has applied, for LAGGING.
-        oldest_revision: the oldest revision a watch can resume from, for COMPACTED.
-        revision: the key's current revision, for CONDITION_FAILED; 0 if the key does not exist.
+        reason: Why the operation failed, as a `Reason`.
+        outcome: `REFUSED` if the operation had no effect, `UNKNOWN` if it may have taken effect, or None if
+            it took effect but its previous value is lost (`PREVIOUS_NOT_KEPT`).
+        message: A human-readable explanation, with secrets redacted. The wording may change between releases.
+        field: For `INVALID`, the invalid argument or request field.
+        retry_after_ms: For `BUSY`, how long to wait before retrying, or 0 if the node did not say.
+        leader: For `NOT_LEADER`, the gRPC address of the shard's leader, or an empty string if it is unknown.
+        shards: For `WRONG_SHARD` and `CROSS_SHARD`, the shards that now serve the key or range.
+        shards_omitted: How many more shards did not fit into `shards`.
+        applied_index: For `LAGGING`, the last log index that the replica has applied.
+        oldest_revision: For `COMPACTED`, the oldest revision that a watch can resume from.
+        revision: For `CONDITION_FAILED`, the key's current revision, or 0 if the key does not exist.
     """
 
     def __init__(
@@ -154,7 +159,7 @@ class HoldfastError(Exception):
         self.revision = revision
 
     def under(self, outcome: Outcome | None) -> HoldfastError:
-        """The same error with another outcome."""
+        """Returns an equivalent error with the given outcome."""
         if self.outcome is outcome:
             return self
         return error(
@@ -219,15 +224,11 @@ class ClientUnusableError(RefusedError, RuntimeError):
 
 
 class ConditionFailedError(RefusedError):
-    """A condition of the write did not hold; `revision` is the key's current revision, 0 if it does not
-    exist.
-    """
+    """A condition did not hold. `revision` is the key's current revision, or 0 if the key does not exist."""
 
 
 class NoQuorumError(UnavailableError):
-    """A majority of the shard's replicas does not answer. Writes and linearizable reads fail until it
-    does.
-    """
+    """A majority of the shard's replicas is unreachable, so writes and linearizable reads fail."""
 
 
 class BusyError(RefusedError):
@@ -235,21 +236,19 @@ class BusyError(RefusedError):
 
 
 class OutOfSpaceError(RefusedError):
-    """The namespace has reached its memory limit and its policy forbids eviction. Delete keys or raise the
-    limit.
-    """
+    """The namespace has reached its memory limit and does not evict. Delete keys or raise the limit."""
 
 
 class UnauthenticatedError(RefusedError):
-    """The client has no valid API token, and no certificate of a user."""
+    """The client has neither a valid API token nor a user's certificate."""
 
 
 class PermissionDeniedError(RefusedError):
-    """No role of the user permits this."""
+    """None of the user's roles permits the operation."""
 
 
 class UnknownOutcomeError(HoldfastError):
-    """The write may have taken effect or not. Read the key before you retry the write."""
+    """The write may or may not have taken effect. Read the key before you retry."""
 
 
 class PreviousNotKeptError(HoldfastError):
@@ -257,12 +256,14 @@ class PreviousNotKeptError(HoldfastError):
 
 
 class SomeFailedError(HoldfastError):
-    """At least one operation of `get_many` or `put_many` failed. Reason and message are those of the first
-    failure, in the order of sending.
+    """At least one operation of `get_many` or `put_many` failed.
+
+    The reason and message come from the first failure, in the order in which the operations were sent.
 
     Attributes:
-        outcomes: one entry for each operation, in the order given: its result or its HoldfastError.
-        outcome: REFUSED if no operation had an effect, as is always so for reads. Otherwise UNKNOWN.
+        outcomes: The result or `HoldfastError` of each operation, in the order given.
+        outcome: `REFUSED` if no operation had an effect, which is always the case for reads, and `UNKNOWN`
+            otherwise.
     """
 
     def __init__(

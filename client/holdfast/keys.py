@@ -29,18 +29,18 @@ VALUE_BYTES_MAX = 1024 * 1024
 
 
 def position(namespace: str, place: bytes) -> bytes:
-    """The position of a place of `namespace`."""
+    """Returns the cluster-wide position of a place in `namespace`."""
     return namespace.encode() + b"\0" + place
 
 
 def namespace_span(namespace: str) -> tuple[bytes, bytes]:
-    """The positions of a namespace: [start, end)."""
+    """Returns the half-open range of positions that a namespace occupies."""
     name = namespace.encode()
     return name + b"\0", name + b"\1"
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The first key after all keys that start with `prefix`; empty if there is none."""
+    """Returns the first key after all keys that start with `prefix`, or empty bytes if there is none."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return b""
@@ -48,28 +48,28 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 class KeyRange(NamedTuple):
-    """The keys (or places) [start, end) of a namespace. An empty end means: up to the last key."""
+    """A half-open range of keys or places. An empty `end` means that the range has no upper bound."""
 
     start: bytes
     end: bytes
 
     @classmethod
     def of_prefix(cls, prefix: bytes) -> KeyRange:
-        """All keys that start with `prefix`."""
+        """Returns the range of all keys that start with `prefix`."""
         return cls(prefix, prefix_end(prefix))
 
     def __contains__(self, key: object) -> bool:
         return isinstance(key, bytes) and key >= self.start and (not self.end or key < self.end)
 
     def is_empty(self) -> bool:
-        """Whether the range cannot contain a key."""
+        """Returns whether the range cannot contain any key."""
         return bool(self.end) and self.start >= self.end
 
     def intersect(self, other: KeyRange) -> KeyRange:
-        """The keys that both ranges contain; may be empty."""
+        """Returns the overlap of the two ranges, which may be empty."""
         ends = [end for end in (self.end, other.end) if end]
         return KeyRange(max(self.start, other.start), min(ends) if ends else b"")
 
     def covers(self, other: KeyRange) -> bool:
-        """Whether this range contains every key of `other`."""
+        """Returns whether this range contains every key of `other`."""
         return self.start <= other.start and (not self.end or (bool(other.end) and other.end <= self.end))

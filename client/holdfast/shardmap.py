@@ -29,22 +29,31 @@ class Replica(NamedTuple):
 
 
 class Shard(NamedTuple):
-    """An entry of the shard map; see types.proto."""
+    """An entry of the shard map, which says where a range of a namespace is stored.
+
+    Attributes:
+        namespace: The shard's namespace.
+        range: The range of places that the shard serves.
+        group: The id of the shard's Raft group, which also identifies the shard.
+        replicas: The shard's replicas.
+        leader: The leader's node id according to the node that sent this entry, or 0 if it is unknown.
+        units: The units of a hashed namespace, or None if the namespace is not hashed.
+    """
 
     namespace: str
-    range: KeyRange  # of places
+    range: KeyRange
     group: int
     epoch: int
     replicas: tuple[Replica, ...]
-    leader: int  # node id, as far as the node that sent the entry knew; 0 if unknown
-    units: Units | None = None  # None: the namespace is not hashed
+    leader: int
+    units: Units | None = None
 
     def address_of(self, node: int) -> str | None:
-        """GRPC address of the replica on `node`; None if the shard has none there."""
+        """Returns the gRPC address of the replica on `node`, or None if the shard has none there."""
         return next((r.address for r in self.replicas if r.node == node), None)
 
     def span(self) -> tuple[bytes, bytes]:
-        """The shard's positions: [start, end)."""
+        """Returns the half-open range of positions that the shard covers."""
         _, last = namespace_span(self.namespace)
         return (
             position(self.namespace, self.range.start),
@@ -70,20 +79,20 @@ class ShardMap:
             _check_row(namespace, row)
 
     def namespaces(self) -> tuple[str, ...]:
-        """The names of all namespaces, in order."""
+        """Returns the names of all namespaces, in order."""
         return tuple(self._by_namespace)
 
     def hashed_by(self, namespace: str) -> Units | None:
-        """The units of a hashed namespace. None: the namespace is not hashed, or does not exist."""
+        """Returns the units of a hashed namespace, or None if it is not hashed or does not exist."""
         found = self._by_namespace.get(namespace)
         return None if found is None else found[2]
 
     def units_of(self, namespace: str) -> Units:
-        """The units of a namespace; `ORDERED` if it is not hashed or does not exist."""
+        """Returns the units of a namespace, or `ORDERED` if it is not hashed or does not exist."""
         return self.hashed_by(namespace) or ORDERED
 
     def locate(self, namespace: str, key: bytes) -> Shard | None:
-        """The shard that serves `key`; None if the namespace does not exist."""
+        """Returns the shard that serves `key`, or None if the namespace does not exist."""
         found = self._by_namespace.get(namespace)
         if found is None:
             return None
@@ -91,12 +100,12 @@ class ShardMap:
         return row[bisect_right(starts, key if units is None else units.placed(key)) - 1]
 
     def at(self, namespace: str, place: bytes) -> Shard | None:
-        """The shard that contains a place; None if the namespace does not exist."""
+        """Returns the shard that contains a place, or None if the namespace does not exist."""
         found = self._by_namespace.get(namespace)
         return None if found is None else found[1][bisect_right(found[0], place) - 1]
 
     def overlapping(self, namespace: str, places: KeyRange) -> tuple[Shard, ...]:
-        """The shards that contain a part of the range, in order."""
+        """Returns the shards that overlap a range of places, in order."""
         found = self._by_namespace.get(namespace)
         if found is None:
             return ()
@@ -105,11 +114,11 @@ class ShardMap:
         return tuple(s for s in found[1][low:high] if not s.range.intersect(places).is_empty())
 
     def group(self, group: int) -> Shard | None:
-        """The shard served by `group`."""
+        """Returns the shard with this group id, or None if the map has none."""
         return self._by_group.get(group)
 
     def overlaid(self, entries: Iterable[Shard]) -> ShardMap:
-        """This map with newer entries laid over it. The epoch stays the same.
+        """Returns a copy of this map with newer entries laid over it. The epoch stays the same.
 
         Group ids only grow over the life of a key, so at every key the greatest group is the latest. Where
         the new entries do not reach, an earlier entry remains: it may become narrower, or be cut in two.
@@ -127,7 +136,7 @@ class ShardMap:
 
 
 def _laid_over(row: list[Shard], entry: Shard) -> list[Shard]:
-    """The row with `entry` wherever it had an earlier group."""
+    """Returns a namespace's shards with `entry` replacing earlier groups wherever they overlap it."""
     (start, end), start_of = entry.range, attrgetter("range.start")
     low = bisect_right(row, start, key=start_of) - 1
     high = bisect_left(row, end, low, key=start_of) if end else len(row)

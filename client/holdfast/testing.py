@@ -1,26 +1,14 @@
-"""A client without a cluster, for testing programs that use Holdfast.
+"""In-memory clients for testing programs that use Holdfast, without a cluster.
 
-    from holdfast.testing import FakeClient
+`FakeClient` is the real `Client`, with the same methods, argument checks and results, running on a dict in
+memory. `FakeBlockingClient` is the equivalent for programs without an event loop.
 
-    async def test_a_busy_cluster_is_reported():
-        async with FakeClient() as client:
-            client.fail_next("put", Reason.BUSY)
-            ...
-
-`FakeClient` is the real `Client`, with the same methods, argument checks and results, over a dict in memory.
-`FakeBlockingClient` is the real `BlockingClient` in the same way, for programs without an event loop:
-
-    def test_a_busy_cluster_is_reported():
-        with FakeBlockingClient() as client:
-            client.fail_next("put", Reason.BUSY)
-            ...
-
-Time is frozen until you call `advance`. `fail_next` simulates rare failures: refusals, and writes with an
+Time stands still until you call `advance`. `fail_next` simulates rare failures: refusals, and writes with an
 unknown outcome, which may or may not take effect. The fake does not retry, so the failure reaches your
 program immediately.
 
 The fake has no replicas, no routing and no connections that break. Its namespace is never hashed and never
-full. `holdfast.patterns` works on it, and follows its clock.
+full. `holdfast.patterns` works with it and follows its clock.
 """
 
 from __future__ import annotations
@@ -111,7 +99,7 @@ METHODS: Final = (
 
 
 class Injection(NamedTuple):
-    """A failure that the next call raises. happened: the write takes effect nevertheless."""
+    """An error that the next call raises. If `happened` is set, the write takes effect anyway."""
 
     failure: HoldfastError
     happened: bool
@@ -130,7 +118,7 @@ class FakeBackend:
         self.seen = Seen(self.token)
         self.store = FakeStore()
         self.now_ms = now_ms
-        self.created_ms: dict[bytes, int] = {}  # of the latest document of each device
+        self.created_ms: dict[bytes, int] = {}  # when each device's latest document was created
         self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
@@ -151,7 +139,7 @@ class FakeBackend:
         is_place: bool = False,
         paced: bool = False,
     ) -> asyncio.Future[Answer]:
-        """See `Session.submit`."""
+        """Starts an operation on the in-memory store, and returns a future for its result."""
         del where, timeout_s, is_place, paced
         operation = wire.OperationMessage.FromString(wire.encoded(kind))
         operation.key = key
@@ -185,63 +173,63 @@ class FakeBackend:
 
     @property
     def map(self) -> ShardMap:
-        """See `Session.map`. The client's namespace is one shard."""
+        """A shard map in which the client's namespace has a single shard."""
         return ShardMap(1, [self._shard(self._namespace)])
 
     def _shard(self, namespace: str) -> Shard:
         return Shard(namespace, KeyRange(b"", b""), GROUP, 1, (Replica(NODE, "fake:0"),), NODE)
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """See `Session.spawn`."""
+        """Starts a task that is cancelled when the backend closes."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     def clock_ms(self) -> float:
-        """See `Session.clock_ms`."""
+        """Returns the fake's current time in milliseconds."""
         return self.now_ms
 
     def heard_ms(self, group: int | None, is_write: bool) -> float:
-        """See `Session.heard_ms`."""
+        """Returns the real time (`elapsed_ms`) of the last response to a read or to a write."""
         del group
         return self._heard_ms[is_write]
 
     def is_cut_off(self, group: int, within_s: float) -> bool:
-        """See `Session.is_cut_off`."""
+        """Returns False, because the fake is always reachable."""
         del group, within_s
         return False
 
     def ping(self, group: int) -> asyncio.Event:
-        """See `Session.ping`."""
+        """Returns an event that is already set, because the fake responds immediately."""
         del group
         answered = asyncio.Event()
         answered.set()
         return answered
 
     async def wait_for_cluster(self, timeout_s: float | None) -> None:
-        """See `Session.wait_for_cluster`."""
+        """Returns immediately, because the fake needs no connection."""
 
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...]:
-        """See `Session.stored_prefixes`."""
+        """Returns the prefixes of the consumers that write to a database."""
         del namespace
         return self.queues.stored_prefixes
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
-        """See `Session.evicts`."""
+        """Returns whether the fake was created with `evicts=True`."""
         del namespace, timeout_s
         return self.is_evicting
 
     async def renew_apart(
         self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
     ) -> bool:
-        """See `Session.renew_apart`."""
+        """Renews a lease, and returns False if its key no longer has this revision."""
         kind = wire.txn([Compare.revision(key, revision)], [Step.touch(key, ttl_ms=ttl_ms)], ())
         result, _ = await self.submit(namespace, key, b"", kind, WRITE, timeout_s)
         return bool(result.txn.succeeded)
 
     async def close(self) -> None:
-        """See `Session.close`."""
+        """Refuses further calls and cancels the background tasks."""
         self.closed = True
         for task in list(self._tasks):
             task.cancel()
@@ -259,7 +247,7 @@ class FakeWatches:
         self._store = store
         self._parts: list[WatchPart] = []
         self.compacted_below = 0
-        self.waiting: list[asyncio.Future[None]] = []  # of devices and consumers, for any change
+        self.waiting: list[asyncio.Future[None]] = []  # device watches and consumers awaiting a change
 
     def start(self, watch: Watch) -> None:
         """Starts at the caller's point, with a snapshot, or with the next change."""
@@ -323,15 +311,24 @@ class FakeWatches:
 
 
 class FakeClient(Client):
-    """A `Client` that keeps its data in memory. For tests.
+    """A `Client` for tests that keeps its data in memory.
+
+    ```python
+    async with FakeClient() as client:
+        await client.put("session/7", "anna", ttl=60)
+        client.advance(61_000)
+        assert not await client.get("session/7")
+    ```
+
+    Rollouts are not available, because they need a worker.
 
     Args:
-        namespace: as for `connect`.
-        level: as for `connect`.
-        timeout_s: as for `connect`.
-        now_ms: the time at the start, in ms since 1970.
-        evicts: the namespace evicts keys, as `default` does in a cluster. Locks, semaphores, rate limits and
-            devices are then refused. Keys still go only by `evict`.
+        namespace: The namespace for all operations.
+        level: The default consistency level of reads.
+        timeout_s: The default timeout of operations.
+        now_ms: The clock's initial value, as a Unix time in milliseconds.
+        evicts: Behave like an evicting namespace, such as a cluster's `default`, which refuses locks,
+            semaphores, rate limits and devices. Keys are still evicted only when you call `evict`.
     """
 
     def __init__(
@@ -351,12 +348,12 @@ class FakeClient(Client):
 
     @property
     def devices(self) -> Devices:
-        """As `Client.devices`."""
+        """The device document API, backed by the fake's data."""
         return Devices(self, FakeDevices(self.backend))
 
     @property
     def changes(self) -> ChangeQueues:
-        """As `Client.changes`. Its waits take real time."""
+        """The change queue API, backed by the fake's data. Its waits take real time."""
         return ChangeQueues(self, self.backend.queues)
 
     def fail_next(
@@ -369,14 +366,21 @@ class FakeClient(Client):
     ) -> None:
         """Makes the next calls of a method fail.
 
-            client.fail_next("put", Outcome.UNKNOWN, happened=True)  # only the answer is lost
+        ```python
+        client.fail_next("get", Reason.BUSY)
+        client.fail_next("put", Outcome.UNKNOWN, happened=True)  # only the response is lost
+        ```
 
         Args:
-            method: name of the method, such as "put" or "devices.sync". "scan" includes scan_page,
-                "delete" includes remove.
-            failure: the error to raise; or a reason, which raises a refused error; or an outcome.
-            happened: the write takes effect nevertheless. Requires an unknown outcome.
-            times: the number of calls that fail.
+            method: The method's name, such as "put" or "devices.sync". "scan" also covers `scan_page`, and
+                "delete" also covers `remove`.
+            failure: The error to raise, a `Reason` for a refusal with that reason, or an `Outcome` for an
+                error with that outcome.
+            happened: Let the write take effect anyway. This requires an unknown outcome.
+            times: The number of calls that fail.
+
+        Raises:
+            ValueError: The method is unknown, or `happened` is combined with a refusal.
         """
         if method not in METHODS:
             raise ValueError(f"no method {method!r}: use one of {', '.join(METHODS)}")
@@ -390,7 +394,7 @@ class FakeClient(Client):
         self.backend.injections[method].extend([Injection(failure, happened)] * times)
 
     def advance(self, ms: int) -> None:
-        """Advances the clock. Keys that are due expire, and watches report it."""
+        """Advances the clock by `ms` milliseconds, expiring the keys that are due and notifying watches."""
         self.backend.now_ms += round(real(ms, "ms"))
         self.backend.store.expire(self.backend.now_ms)
         self.backend.watches.deliver()
@@ -406,9 +410,16 @@ class FakeClient(Client):
 
 
 class FakeBlockingClient(BlockingClient):
-    """A `BlockingClient` that keeps its data in memory. For tests. The arguments are those of `FakeClient`.
+    """A `BlockingClient` for tests that keeps its data in memory.
 
-    Any number of threads may use it, also in programs that run an event loop.
+    ```python
+    with FakeBlockingClient() as client:
+        client.put("greeting", "hello")
+        assert client.get("greeting").value == b"hello"
+    ```
+
+    It takes the same arguments as `FakeClient`. Any number of threads may use it, even in programs that run
+    an event loop.
     """
 
     def __init__(
@@ -441,19 +452,19 @@ class FakeBlockingClient(BlockingClient):
         happened: bool = False,
         times: int = 1,
     ) -> None:
-        """See `FakeClient.fail_next`."""
+        """Makes the next calls of a method fail. See `FakeClient.fail_next` for the arguments."""
         self._call(lambda: self._fake.fail_next(method, failure, happened=happened, times=times))
 
     def advance(self, ms: int) -> None:
-        """See `FakeClient.advance`."""
+        """Advances the clock by `ms` milliseconds, expiring the keys that are due and notifying watches."""
         self._call(lambda: self._fake.advance(ms))
 
     def evict(self, key: str | bytes) -> None:
-        """See `FakeClient.evict`."""
+        """Evicts a key, as a full namespace would."""
         self._call(lambda: self._fake.evict(key))
 
     def compact(self) -> None:
-        """See `FakeClient.compact`."""
+        """Discards the history of changes, so that a watch can no longer resume from an earlier point."""
         self._call(self._fake.compact)
 
 

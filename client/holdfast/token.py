@@ -31,11 +31,11 @@ __all__ = [
 ENTRIES_MAX = 1024  # a frame carries the token; 1024 entries of two short keys are about 64 KiB
 
 FIRST_INCARNATION = 1
-"""Of a cluster that was created at feature level 0. An upgrade keeps it, so tokens stay valid."""
+"""The incarnation of a cluster created at feature level 0. An upgrade keeps it, so tokens stay valid."""
 
 
 class BadTokenError(ValueError):
-    """Not a valid token: too many entries, or an entry with an invalid range, group or index."""
+    """A token has too many entries, has an invalid entry, or belongs to another cluster."""
 
 
 class TokenEntry(NamedTuple):
@@ -56,9 +56,9 @@ class Standing(Enum):
 
 
 def other_origin(cluster_id: str, incarnation: int, own_id: str, own_incarnation: int) -> str:
-    """Describes where a token or watch point comes from, unless it fits this cluster: then ''.
+    """Describes the origin of a foreign token or watch point, or returns "" if it is from this cluster.
 
-    What either side does not know ('' or 0) fits.
+    An empty id or a zero incarnation is unknown, and matches anything.
     """
     if cluster_id and own_id and cluster_id != own_id:
         return f"cluster {cluster_id[:80]!r}, this is {own_id!r}"
@@ -68,14 +68,14 @@ def other_origin(cluster_id: str, incarnation: int, own_id: str, own_incarnation
 
 
 class Token:
-    """What a session has seen. Entries are added or raised, never removed."""
+    """The log positions that a session has seen. Entries are added or advanced, but never removed."""
 
     __slots__ = ("_ends", "_entries", "_starts", "cluster_id", "incarnation")
 
     def __init__(
         self, cluster_id: str = "", entries: Iterable[TokenEntry] = (), incarnation: int = 0
     ) -> None:
-        """Raises BadTokenError for more than ENTRIES_MAX entries or an invalid entry."""
+        """Builds a token. Raises `BadTokenError` for an invalid entry or more than `ENTRIES_MAX` entries."""
         self.cluster_id = cluster_id
         self.incarnation = incarnation
         self._entries: list[TokenEntry] = []
@@ -91,10 +91,10 @@ class Token:
         return tuple(self._entries)
 
     def raise_to(self, entry: TokenEntry) -> bool:
-        """Adds an entry. Returns False and changes nothing if there is no room.
+        """Adds an entry. If the token is full, it changes nothing and returns False.
 
         Raises:
-            BadTokenError: the entry's range is empty, or its group or index is invalid.
+            BadTokenError: The entry's range is empty, or its group or index is invalid.
         """
         at = bisect_left(self._starts, entry[0])
         if at < len(self._entries):  # the usual case: the same shard again
@@ -103,7 +103,7 @@ class Token:
                 if entry[3] > known[3]:
                     self._entries[at] = entry
                 return True
-        elif self._follows_all(entry):  # a token that is decoded: splicing would take quadratic time
+        elif self._follows_all(entry):  # when decoding a token, splicing would take quadratic time
             self._entries.append(entry)
             self._starts.append(entry[0])
             self._ends.append(entry[1])
@@ -111,17 +111,17 @@ class Token:
         return self._splice(entry)
 
     def _follows_all(self, entry: TokenEntry) -> bool:
-        """Whether the entry is valid, has room, lies behind all others and cannot be joined with the last."""
+        """Returns whether the entry is valid, fits, follows all others and cannot join the last one."""
         start, end, group, index = entry
         if not (start < end and group > 0 and index >= 0 and 0 < len(self._entries) < ENTRIES_MAX):
             return False
         return self._ends[-1] <= start and self._entries[-1][2] != group
 
     def merge(self, other: Token) -> bool:
-        """Adds all entries of `other`. Returns False and changes nothing if there is no room for all of them.
+        """Adds all entries of `other`. If they do not all fit, it changes nothing and returns False.
 
         Raises:
-            BadTokenError: the tokens belong to different clusters or incarnations.
+            BadTokenError: The tokens belong to different clusters or incarnations.
         """
         if origin := other_origin(other.cluster_id, other.incarnation, self.cluster_id, self.incarnation):
             raise BadTokenError(f"the token is from {origin}")
@@ -135,11 +135,11 @@ class Token:
         return True
 
     def covers(self, other: Token) -> bool:
-        """Whether this token includes everything `other` has seen."""
+        """Returns whether this token includes everything that `other` has seen."""
         return all(_covered(entry, self.overlapping(entry.start, entry.end)) for entry in other._entries)
 
     def standing(self, position: bytes, group: int, index: int) -> Standing:
-        """Whether a replica of `group` that has applied `index` may serve `position`."""
+        """Decides whether a replica of `group` that has applied `index` may serve `position`."""
         at = bisect_right(self._starts, position) - 1
         if at < 0:
             return Standing.SATISFIED
@@ -151,9 +151,9 @@ class Token:
         return Standing.SATISFIED if index >= entry.index else Standing.BEHIND
 
     def needed(self, start: bytes, end: bytes, group: int) -> int | None:
-        """The index that `group` must have applied to serve all of [start, end); 0 if any will do.
+        """Returns the index that `group` must have applied to serve a range, or 0 if any index will do.
 
-        None: a later group has served part of the range, so this group must not.
+        Returns None if a later group has served part of the range, so that this group must not serve it.
         """
         need = 0
         for entry in self.overlapping(start, end):
@@ -164,7 +164,7 @@ class Token:
         return need
 
     def overlapping(self, start: bytes, end: bytes) -> list[TokenEntry]:
-        """The entries that contain a position of [start, end)."""
+        """Returns the entries that overlap the half-open range from `start` to `end`."""
         return self._entries[bisect_right(self._ends, start) : bisect_left(self._starts, end)]
 
     def _splice(self, entry: TokenEntry) -> bool:

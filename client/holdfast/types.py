@@ -40,12 +40,13 @@ __all__ = [
 
 
 class Level(IntEnum):
-    """How fresh a read must be. Numbers as in types.proto.
+    """The consistency level of a read, which says how fresh it must be. Numbers match `types.proto`.
 
-    LINEARIZABLE: sees every write that completed before the read started.
-    SESSION: sees everything this client has read or written before; any replica may answer.
-    BOUNDED: may be at most `bound_ms` old; any replica that can prove this may answer.
-    ANY: any replica may answer, without a promise how old the data is.
+    Attributes:
+        LINEARIZABLE: Sees every write that completed before the read started.
+        SESSION: Sees everything that this client has already read or written. Any replica may serve it.
+        BOUNDED: Is at most `bound_ms` out of date. Any replica that can prove this may serve it.
+        ANY: May be arbitrarily stale. Any replica may serve it.
     """
 
     LINEARIZABLE = 1
@@ -55,9 +56,11 @@ class Level(IntEnum):
 
 
 class Outcome(IntEnum):
-    """Whether a failed operation had an effect. Numbers as in types.proto.
+    """Whether a failed operation had an effect. The numbers match `types.proto`.
 
-    REFUSED: no effect, now or later. UNKNOWN: it may have taken effect.
+    Attributes:
+        REFUSED: The operation had no effect and never will.
+        UNKNOWN: The operation may have taken effect.
     """
 
     REFUSED = 1
@@ -65,9 +68,15 @@ class Outcome(IntEnum):
 
 
 class EventKind(IntEnum):
-    """What happened to a key. Numbers as in cache.proto, Event.Kind.
+    """What happened to a key. The numbers match `Event.Kind` in `cache.proto`.
 
-    SNAPSHOT is no change: it reports a key that existed when the watch started.
+    Attributes:
+        PUT: The key was written.
+        DELETED: The key was deleted.
+        EXPIRED: The key's time to live ran out.
+        EVICTED: The key was evicted to free memory.
+        SNAPSHOT: The key did not change, but existed when the watch took its snapshot.
+        TOUCHED: Only the key's time to live changed.
     """
 
     PUT = 1
@@ -79,14 +88,15 @@ class EventKind(IntEnum):
 
 
 class Served(NamedTuple):
-    """Which replica answered a read, and how fresh its data was.
+    """Describes which replica served a read, and how fresh its data was.
 
     Attributes:
-        level: the level of the answer. A BOUNDED read with `or_linearizable` may be served LINEARIZABLE.
-            A mirror serves no better than BOUNDED, and its age includes how far it is behind its primary.
-        node: id of the node that answered.
-        applied_index: the replica had applied the group's log up to this index.
-        age_ms: upper bound of the data's age; None if unknown.
+        level: The level at which the read was served. A `BOUNDED` read with `or_linearizable` may be served
+            as `LINEARIZABLE`. A mirror serves no better than `BOUNDED`.
+        node: The id of the node that served the read.
+        applied_index: The log index up to which the replica had applied changes.
+        age_ms: An upper bound on how stale the data was, or None if that is unknown. For a mirror, it
+            includes the lag behind the primary.
     """
 
     level: Level
@@ -96,51 +106,56 @@ class Served(NamedTuple):
 
     @property
     def path(self) -> str:
-        """How the answer came: "grpc", "direct", or "memory" from a near cache."""
+        """How the response arrived: "grpc", "direct", or "memory" for a near cache hit."""
         return "grpc"
 
     @property
     def by_lease(self) -> bool:
-        """Whether the leader's lease has proven the answer fresh, instead of a majority."""
+        """Whether the leader's lease, rather than a majority, proved that the data was fresh."""
         return False
 
 
 class ServedDirectly(Served):
-    """The path is no field, because programs may unpack the four that there are."""
+    """A read served over the direct path. It is a subclass because a fifth field would break unpacking."""
 
     __slots__ = ()
     path = "direct"
 
 
 class ServedByLease(Served):
-    """`by_lease` is no field either."""
+    """A read served under the leader's lease."""
 
     __slots__ = ()
     by_lease = True
 
 
 class ServedDirectlyByLease(ServedDirectly):
-    """The same on the direct path."""
+    """A read served under the leader's lease, over the direct path."""
 
     __slots__ = ()
     by_lease = True
 
 
 class ServedFromMemory(Served):
-    """`node` and `applied_index` are those of the read that filled the near cache."""
+    """A read served from the near cache. `node` and `applied_index` describe the read that filled it."""
 
     __slots__ = ()
     path = "memory"
 
 
 class NearCache(NamedTuple):
-    """Settings for `connect(near_cache=...)`: reads with `bound_ms` are served from this process's memory.
+    """The settings of a near cache, which serves reads with `bound_ms` from this process's memory.
+
+    ```python
+    async with holdfast.connect(near_cache=holdfast.NearCache(prefixes=["device/"])) as client:
+        reading = await client.get("device/7/interval", bound_ms=500)
+    ```
 
     Attributes:
-        prefixes: keys that begin with one of these are kept until they change; "" means all keys. The
-            client watches them, so it learns of every write to them. Of other keys only hot ones are kept,
-            briefly.
-        max_bytes: of keys, values and their bookkeeping.
+        prefixes: The prefixes of the keys to keep until they change, or `""` for all keys. The client watches
+            these prefixes, so it is notified of every write to them. Other keys are kept only briefly, and
+            only if they are hot.
+        max_bytes: The memory limit for keys, values and their bookkeeping.
     """
 
     prefixes: str | bytes | Sequence[str | bytes] = ()
@@ -148,13 +163,13 @@ class NearCache(NamedTuple):
 
 
 class Item(NamedTuple):
-    """A key and its value, as a scan returns it.
+    """A key and its value, as returned by a scan.
 
     Attributes:
-        key: the key.
-        value: the value; empty for scans with keys_only.
-        revision: the revision of the write that stored the value.
-        ttl_ms: remaining time to live; 0 if the key does not expire.
+        key: The key.
+        value: The value, which is empty in a scan with `keys_only`.
+        revision: The revision of the write that stored the value.
+        ttl_ms: The remaining time to live, or 0 if the key does not expire.
     """
 
     key: bytes
@@ -164,13 +179,13 @@ class Item(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """The result of a read. It is true if the key exists, even if its value is empty.
+    """The result of a read. It is truthy if the key exists, even if its value is empty.
 
     Attributes:
-        value: the value; None if the key does not exist.
-        revision: the revision of the write that stored the value; 0 if the key does not exist.
-        ttl_ms: remaining time to live; 0 if the key does not expire.
-        served: which replica answered, and how fresh its data was.
+        value: The value, or None if the key does not exist.
+        revision: The revision of the write that stored the value, or 0 if the key does not exist.
+        ttl_ms: The remaining time to live, or 0 if the key does not expire.
+        served: Which replica served the read, and how fresh its data was.
     """
 
     value: bytes | None
@@ -184,7 +199,6 @@ class Reading(NamedTuple):
         return self.revision != 0
 
     def __bool__(self) -> bool:
-        """Whether the key exists, so that `if reading:` is also true for an empty value."""
         return self.found
 
 
@@ -192,8 +206,8 @@ class PutResult(NamedTuple):
     """The result of a successful write.
 
     Attributes:
-        revision: the key's new revision.
-        previous: the value before the write, if requested; None if the key did not exist.
+        revision: The key's new revision.
+        previous: The previous value, or None if it was not requested or the key did not exist.
     """
 
     revision: int
@@ -201,12 +215,12 @@ class PutResult(NamedTuple):
 
 
 class DeleteResult(NamedTuple):
-    """The result of a delete. It is true if the key existed.
+    """The result of a delete. It is truthy if the key existed.
 
     Attributes:
-        revision: the revision of the delete; 0 if the key did not exist.
-        deleted: 1 if the key existed, otherwise 0.
-        previous: the deleted value, if requested; None if the key did not exist.
+        revision: The revision of the delete, or 0 if the key did not exist.
+        deleted: 1 if the key existed, and 0 otherwise.
+        previous: The deleted value, or None if it was not requested or the key did not exist.
     """
 
     revision: int
@@ -214,7 +228,6 @@ class DeleteResult(NamedTuple):
     previous: bytes | None = None
 
     def __bool__(self) -> bool:
-        """Whether the key existed."""
         return self.deleted != 0
 
 
@@ -226,12 +239,12 @@ class IncrementResult(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of a scan. All its items are from the same state of the shard.
+    """One page of a scan. All its items come from the same state of one shard.
 
     Attributes:
-        items: the items, in key order; may be empty although the scan has not ended.
-        next: pass this as `from_` to read the next page; empty if the scan has ended.
-        served: which replica answered, and how fresh its data was.
+        items: The items, in key order. A page may be empty even though the scan has not ended.
+        next: Pass this as `from_` to read the next page. It is empty when the scan has ended.
+        served: Which replica served the page, and how fresh its data was.
     """
 
     items: tuple[Item, ...]
@@ -243,11 +256,11 @@ class StepResult(NamedTuple):
     """The result of one step of a transaction. Which attributes are set depends on the step.
 
     Attributes:
-        revision: get: the key's revision. Other steps: the revision they created, 0 if they changed nothing.
-        value: get: the value. put and delete with `return_previous`: the value before.
-        number: increment: the new value.
-        ttl_ms: get: remaining time to live; 0 if the key does not expire.
-        deleted: delete: 1 if the key existed, otherwise 0.
+        revision: For a get, the key's revision. For other steps, the new revision, or 0 if nothing changed.
+        value: For a get, the value. For a put or delete with `return_previous`, the previous value.
+        number: For an increment, the new value.
+        ttl_ms: For a get, the remaining time to live, or 0 if the key does not expire.
+        deleted: For a delete, 1 if the key existed and 0 otherwise.
     """
 
     revision: int
@@ -258,12 +271,12 @@ class StepResult(NamedTuple):
 
 
 class TxnResult(NamedTuple):
-    """The result of a transaction. It is true if all compares held.
+    """The result of a transaction. It is truthy if all conditions held.
 
     Attributes:
-        succeeded: whether all compares held, so that the steps of `then` were executed.
-        revision: the revision that the transaction created; 0 if it changed nothing.
-        results: one result for each executed step, in order.
+        succeeded: Whether all conditions held, so that the steps in `then` ran.
+        revision: The revision that the transaction created, or 0 if it changed nothing.
+        results: One result for each step that ran, in order.
     """
 
     succeeded: bool
@@ -271,9 +284,7 @@ class TxnResult(NamedTuple):
     results: tuple[StepResult, ...]
 
     def __bool__(self) -> bool:
-        """Whether the compares held, so that `if await client.txn(...)` does not take a lock another
-        client holds.
-        """
+        """Returns `succeeded`, so that `if await client.txn(...)` cannot mistake a failure for success."""
         return self.succeeded
 
 
@@ -283,12 +294,13 @@ class WatchPoint(NamedTuple):
     Treat it as opaque: store `Watch.points` and pass them as `from_`.
 
     Attributes:
-        group: the group that counted the revision.
-        revision: the last revision that was seen.
-        start: first watched key (place, in a hashed namespace), so that a watch can resume after a split.
-        end: end of the watched keys, exclusive. start and end both empty: unknown.
-        cluster_id: the cluster that counted the revision; empty if unknown.
-        incarnation: of that cluster, which changes when it is created again; 0 if unknown.
+        group: The Raft group that assigned the revision.
+        revision: The last revision that was seen.
+        start: The first watched key, or place in a hashed namespace. It lets a watch resume after a split.
+        end: The end of the watched range (exclusive). If `start` and `end` are both empty, the range is
+            unknown.
+        cluster_id: The cluster that assigned the revision, or an empty string if it is unknown.
+        incarnation: That cluster's incarnation, which changes when it is recreated, or 0 if it is unknown.
     """
 
     group: int
@@ -300,16 +312,16 @@ class WatchPoint(NamedTuple):
 
 
 class Event(NamedTuple):
-    """One change of one key.
+    """One change to one key, as reported by a watch.
 
     Attributes:
-        kind: what happened to the key.
-        key: the key.
-        value: the new value, for PUT and SNAPSHOT; None with keys_only and for other kinds.
-        revision: the revision of the change. SNAPSHOT: the revision of the write that stored the value.
-        previous: the value before the change, with `with_previous` and if the shard still has it.
-        deadline_ms: when the key expires, by the group's clock in ms since 1970; 0 if it does not expire.
-            Set for PUT, SNAPSHOT and TOUCHED.
+        kind: What happened to the key.
+        key: The key.
+        value: The new value for `PUT` and `SNAPSHOT`. It is None for other kinds and with `keys_only`.
+        revision: The revision of the change, or for `SNAPSHOT` of the write that stored the value.
+        previous: The previous value, if the watch has `with_previous` and the shard still has the value.
+        deadline_ms: For `PUT`, `SNAPSHOT` and `TOUCHED`, when the key expires, as a Unix time in milliseconds
+            by the shard's clock, or 0 if it does not expire.
     """
 
     kind: EventKind
@@ -321,18 +333,29 @@ class Event(NamedTuple):
 
 
 class MarkKind(IntEnum):
-    """What a mark between the events of a watch means."""
+    """Whether a `Mark` begins or ends a snapshot.
 
-    SNAPSHOT_BEGINS = 1  # discard what you know of [start, end): the following events replace it
-    CAUGHT_UP = 2  # the snapshot of [start, end) is complete: changes follow
+    Attributes:
+        SNAPSHOT_BEGINS: Discard what you know about the mark's range, because the following events replace
+            it.
+        CAUGHT_UP: The snapshot of the range is complete, and live changes follow.
+    """
+
+    SNAPSHOT_BEGINS = 1
+    CAUGHT_UP = 2
 
 
 class Mark(NamedTuple):
-    """Marks where a snapshot of the keys [start, end) begins or ends. Only watches with `or_snapshot` have
-    marks.
+    """The beginning or end of a snapshot of a range. Only watches with `or_snapshot` yield marks.
 
-    Use `holds` to check whether a mark concerns a key. In a hashed namespace (`units` is set) start and end
-    are places, not keys; see units.py.
+    Use `holds` to check whether a key is in the range.
+
+    Attributes:
+        kind: Whether the snapshot begins or is complete.
+        start: The start of the range (inclusive).
+        end: The end of the range (exclusive), or empty if it has no upper bound.
+        units: The units of a hashed namespace, or None. If it is set, `start` and `end` are places rather
+            than keys; see `holdfast.units`.
     """
 
     kind: MarkKind
@@ -341,7 +364,7 @@ class Mark(NamedTuple):
     units: Units | None = None
 
     def holds(self, key: str | bytes) -> bool:
-        """Whether the mark concerns this key, given that the watch includes the key."""
+        """Returns whether a watched key lies in the mark's range."""
         if not isinstance(key, str | bytes | bytearray | memoryview):
             raise TypeError(f"a key is str or bytes, not {type(key).__name__}")
         raw = key.encode() if isinstance(key, str) else bytes(key)

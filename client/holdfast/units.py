@@ -1,4 +1,4 @@
-"""Units: groups of keys that are never split over shards. Places: where the keys of a hashed namespace are.
+"""Defines units, the groups of keys that always share a shard, and places, which order keys in shards.
 
 A unit is the prefix of a key up to and including its n-th separator. A key with fewer separators is its own
 unit. If units are devices, all keys of a device are in one shard, for transactions and prefix scans.
@@ -44,12 +44,12 @@ _new_hasher: Final = hashlib.blake2b(digest_size=HASH_BYTES).copy  # quicker tha
 
 
 class Units(NamedTuple):
-    """How a namespace groups its keys.
+    """Describes how a namespace groups its keys into units.
 
     Attributes:
-        parts: how many separators a unit includes; 0: every key is its own unit.
-        separator: the byte that separates the parts of a key.
-        hashed: whether places start with the hash of the unit.
+        parts: How many separators a unit includes, or 0 if every key is its own unit.
+        separator: The byte that separates the parts of a key.
+        hashed: Whether places start with the hash of the unit.
     """
 
     parts: int = 0
@@ -57,19 +57,20 @@ class Units(NamedTuple):
     hashed: bool = False
 
     def unit_of(self, key: bytes) -> bytes:
-        """The unit of a key."""
+        """Returns the unit that a key belongs to."""
         return unit_of(key, self.parts, self.separator)
 
     def may_cut(self, cut: bytes) -> bool:
-        """Whether a shard may begin at the place `cut` without splitting a unit."""
+        """Returns whether a shard may begin at the place `cut` without splitting a unit."""
         if self.hashed:
             return len(cut) <= HASH_BYTES
         # A cut splits a unit if it is strictly inside it, that is, if the unit is a proper prefix of the cut.
         return not self.parts or cut.count(self.separator) < self.parts or self.unit_of(cut) == cut
 
     def align(self, cut: bytes, places: KeyRange) -> bytes | None:
-        """The nearest allowed cut at or before `cut`, otherwise after it. None: there is none strictly
-        inside `places`.
+        """Returns the nearest allowed cut at or before `cut`, or failing that, after it.
+
+        Returns None if no such cut lies strictly inside `places`.
         """
         if self.may_cut(cut):
             return cut if _cuts(places, cut) else None
@@ -77,21 +78,19 @@ class Units(NamedTuple):
         return next((found for found in (unit, prefix_end(unit)) if found and _cuts(places, found)), None)
 
     def placed(self, key: bytes) -> bytes:
-        """The place of a key."""
+        """Returns a key's place, which in a hashed namespace is the key preceded by its unit's hash."""
         if not self.hashed:
             return key
-        hasher = _new_hasher()  # as `hash_of`, which would be one more call for every key
+        hasher = _new_hasher()  # `hash_of` is inlined to save a call per key
         hasher.update(unit_of(key, self.parts, self.separator) if self.parts else key)
         return hasher.digest() + key
 
     def key_at(self, place: bytes) -> bytes:
-        """The key at a place."""
+        """Returns the key at a place, which reverses `placed`."""
         return place[HASH_BYTES:] if self.hashed else place
 
     def places_of(self, keys: KeyRange) -> KeyRange | None:
-        """The range of places that holds exactly the keys of `keys`. None: they are spread over all
-        places.
-        """
+        """Returns the range of places with exactly these keys, or None if hashing scatters them."""
         if not self.hashed:
             return keys
         if keys.end == keys.start + b"\0":  # one key
@@ -110,13 +109,14 @@ ORDERED: Final = Units()
 
 
 def is_among(place: bytes, keys: KeyRange) -> bool:
-    """Whether the key at a place of a hashed namespace is in `keys`."""
+    """Returns whether the key at a place of a hashed namespace is in `keys`."""
     return place[HASH_BYTES:] in keys
 
 
 def unit_of(key: bytes, parts: int, separator: bytes) -> bytes:
-    """The key's prefix up to and including its n-th separator. The whole key if it has fewer, or if
-    `parts` is 0.
+    """Returns the key's prefix up to and including separator number `parts`.
+
+    Returns the whole key if it has fewer separators, or if `parts` is 0.
     """
     at = 0
     for _ in range(parts):
@@ -128,14 +128,14 @@ def unit_of(key: bytes, parts: int, separator: bytes) -> bytes:
 
 
 def hash_of(unit: bytes) -> bytes:
-    """The hash of a unit: 8 bytes, big-endian."""
+    """Returns the 8-byte, big-endian hash of a unit."""
     hasher = _new_hasher()
     hasher.update(unit)
     return hasher.digest()
 
 
 def even_cuts(shards: int) -> tuple[bytes, ...]:
-    """Cuts that divide the hash space into equal shards."""
+    """Returns the boundaries that divide the hash space into equal shards."""
     space = 1 << (8 * HASH_BYTES)
     return tuple((space * i // shards).to_bytes(HASH_BYTES, "big") for i in range(1, shards))
 

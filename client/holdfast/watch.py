@@ -105,11 +105,11 @@ class WatchPart:
     def __init__(
         self, watch: Watch, keys: KeyRange, point: WatchPoint | None, *, weakly: bool = False
     ) -> None:
-        """weakly: the part does not keep its watch alive."""
+        """Creates a part that starts at `point`. With `weakly`, it does not keep its watch alive."""
         self._watch: Callable[[], Watch | None] = weakref.ref(watch) if weakly else lambda: watch
         self.keys = keys
         self.point = self.seen = None if point is None else self.here(point)
-        # point: the last one received. seen: the last one the caller has iterated to.
+        # `point` is the last point received, and `seen` is the last one that the caller has iterated to.
         self.pieces: list[WatchPart] = []  # the parts this one was cut into
         self.group = 0  # group of the last subscription
         self.proven_ms = float("-inf")  # it has received all changes from before this time (`elapsed_ms`)
@@ -130,11 +130,11 @@ class WatchPart:
         return watch
 
     def held(self) -> Watch | None:
-        """The watch; None if the program has dropped it."""
+        """Returns the watch, or None if it has been garbage-collected."""
         return self._watch()
 
     def here(self, point: WatchPoint) -> WatchPoint:
-        """The point with the keys of this part."""
+        """Returns a copy of the point with this part's range."""
         return WatchPoint(point.group, point.revision, *self.keys, point.cluster_id, point.incarnation)
 
     def cut(self, keys: KeyRange) -> WatchPart:
@@ -145,8 +145,9 @@ class WatchPart:
         return piece
 
     def has_seen(self, point: WatchPoint) -> None:
-        """Records that the caller has iterated to `point`. Buffered events of a part come before those of
-        its pieces.
+        """Records that the caller has iterated to `point`, in this part and the parts cut from it.
+
+        A part's buffered events come before the events of the parts cut from it.
         """
         self.seen = self.here(point)
         for piece in self.pieces:
@@ -157,14 +158,14 @@ class WatchPart:
 
 
 class Watch:
-    """An async iterator over the changes of a range of keys. Create it with `Client.watch`.
+    """An async iterator over the changes to a range of keys. Create it with `Client.watch`.
 
-    It returns an `Event` for each change and, with `or_snapshot`, a `Mark` at each end of a snapshot. Close
+    It yields an `Event` for each change and, with `or_snapshot`, a `Mark` at each end of a snapshot. Close
     it, or use it in an `async with` statement.
     """
 
     shows_events = True
-    """Whether the program gets them, so that its SESSION reads must not be older."""
+    """Whether the application receives the events, in which case its `SESSION` reads must reflect them."""
 
     def __init__(
         self,
@@ -197,9 +198,7 @@ class Watch:
 
     @property
     def points(self) -> tuple[WatchPoint, ...]:
-        """Where to resume: pass this as `from_` to a later watch to continue after the last item you
-        received.
-        """
+        """The position after the last item read. Pass it as `from_` to a later watch to resume there."""
         if not self.parts:  # it waits for the shard map
             return self._given
         return tuple(part.seen for part in self.parts if part.seen is not None)
@@ -220,7 +219,7 @@ class Watch:
         return pieces
 
     def given_point(self, keys: KeyRange, group: int) -> WatchPoint | None:
-        """The caller's latest point that covers these keys, whatever group it names.
+        """Returns the caller's latest point that covers these keys, whatever group it names.
 
         A point without keys counts for its own group, otherwise for a later one. If no point covers the keys,
         the earliest point of this group is used.
@@ -232,16 +231,17 @@ class Watch:
         return max(covering or bare, key=_order, default=None) or min(same, key=_order, default=None)
 
     def drop_foreign(self, cluster_id: str, incarnation: int = 0) -> bool:
-        """Drops the caller's points if any is of another cluster or incarnation. True if it did.
+        """Drops the caller's points if any comes from another cluster, and returns whether it did.
 
-        It drops all, or one that is left would count for the keys of the others.
+        Another incarnation counts as another cluster. All points are dropped, because a remaining one would
+        be applied to the keys of the others.
         """
         dropped = any(other_origin(p.cluster_id, p.incarnation, cluster_id, incarnation) for p in self._given)
         self._given = () if dropped else self._given
         return dropped
 
     def shown(self, event: Event) -> Event:
-        """The event without the fields that the caller did not request."""
+        """Returns the event without the fields that the caller did not request."""
         value = None if self.keys_only else event.value
         return event._replace(value=value, previous=event.previous if self.with_previous else None)
 
@@ -258,10 +258,10 @@ class Watch:
         """Buffers the content of one response.
 
         Args:
-            part: the part that received it.
-            events: complete revisions of the point's group, or part of a snapshot.
-            point: the position after these events; None during a snapshot.
-            caught_up: the snapshot is complete.
+            part: The part that received the response.
+            events: Complete revisions of the point's group, or part of a snapshot.
+            point: The position after these events, or None during a snapshot.
+            caught_up: Whether the snapshot is complete.
         """
         events = list(events)
         if point is not None and part.point is not None and _order(point) < _order(part.point):
@@ -309,7 +309,7 @@ class Watch:
         self._items.append((Mark(kind, *part.keys, units) if self.or_snapshot else None, part, point))
 
     def is_full(self, part: WatchPart) -> bool:
-        """Whether the part must pause."""
+        """Returns whether the part has buffered so many events that it must pause."""
         return part.buffered > BUFFER_EVENTS_MAX and not part.in_snapshot
 
     def fail(self, failure: HoldfastError) -> None:
@@ -389,7 +389,7 @@ class Watch:
             self._misused()
 
         def __exit__(self, *_: object) -> None:
-            """Never called. Python looks it up before it calls `__enter__`."""
+            """Exists only because Python looks it up before it calls `__enter__`."""
 
         def _misused(self) -> NoReturn:
             message = (
@@ -408,12 +408,13 @@ class Watch:
 
 
 def _is_new(event: Event, at: WatchPoint | None, now: WatchPoint | None) -> bool:
-    """Whether the event comes after the last point received. Revisions of different groups cannot be
-    compared: the event of a later group is new.
+    """Returns whether the event comes after the last point received.
+
+    Revisions of different groups are not comparable, so an event from a later group is always new.
     """
     return at is None or now is None or at.group != now.group or event.revision > at.revision
 
 
 def _order(point: WatchPoint | None) -> tuple[int, int]:
-    """Sort key for points of the same key."""
+    """Returns the sort key for points that cover the same key."""
     return (0, 0) if point is None else (point.group, point.revision)

@@ -1,1 +1,1 @@
-"""How a blocking client runs its calls: on an event loop in the background, or in the caller's thread."""
+"""Runs the calls of a blocking client, on a background event loop or in the caller's thread."""

@@ -42,7 +42,7 @@ class Adapter(Generic[Inner]):
 def blocking(
     method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Adapter[Inner], P], T]:
-    """For a coroutine."""
+    """Turns a coroutine method into a blocking method."""
 
     @wraps(method)
     def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -54,7 +54,7 @@ def blocking(
 def iterating(
     method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Adapter[Inner], P], Iterator[T]]:
-    """For a method that returns an async iterator."""
+    """Turns a method that returns an async iterator into one that returns a blocking iterator."""
 
     @wraps(method)
     def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
@@ -68,7 +68,7 @@ def iterating(
 def opening(
     method: Callable[Concatenate[Inner, P], W], adapt: Callable[[Any, W], T]
 ) -> Callable[Concatenate[Adapter[Inner], P], T]:
-    """For a method that returns a watch. `adapt(self, watch)` makes its blocking form."""
+    """Turns a method that opens a watch into one that returns the blocking `adapt(self, watch)`."""
 
     @wraps(method)
     def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -85,13 +85,13 @@ class WatchAdapter(Adapter[Any], Generic[T]):
     """The blocking form of a watch with items of type T."""
 
     def next(self, timeout_s: float | None = None) -> T | None:
-        """Waits for the next item. Returns None if the watch is closed.
+        """Waits for the next item and returns it, or returns None if the watch is closed.
 
         Args:
-            timeout_s: how long to wait. Default: without limit.
+            timeout_s: How long to wait. By default there is no limit.
 
         Raises:
-            TimeoutError: nothing changed in this time. The watch stays open.
+            TimeoutError: Nothing changed within the timeout. The watch stays open.
         """
         limit_s = None if timeout_s is None else real(timeout_s, "timeout_s")
 
@@ -106,7 +106,10 @@ class WatchAdapter(Adapter[Any], Generic[T]):
             yield item
 
     def close(self) -> None:
-        """Ends the watch, also for a thread that waits for it. A closed watch or client is no error."""
+        """Closes the watch and wakes any thread that is waiting on it.
+
+        Does nothing if the watch or the client is already closed.
+        """
         with suppress(ClientUnusableError):
             self._thread.run(self._inner.aclose())
 

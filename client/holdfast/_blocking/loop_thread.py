@@ -25,7 +25,7 @@ FORGOTTEN_S: Final = 1.0
 
 
 def _selector(turn: threading.RLock, is_green: bool) -> selectors.BaseSelector:
-    """A selector that releases a lock while the loop waits."""
+    """Returns a selector that releases the lock `turn` while the loop waits for I/O."""
     kind: Any = green_threads.selector_class() if is_green else selectors.DefaultSelector
     birth = fork_guard.OwnerProcess()
 
@@ -49,8 +49,8 @@ class LoopThread:
     Invariant: every coroutine given to `run` ends, even if `stop` is called at the same time.
 
     Attributes:
-        turn: held by the loop except while it waits. A thread that holds it may use the objects of the loop,
-            but must not schedule anything. A fork waits for it.
+        turn: The lock that the loop holds except while it waits for I/O. A thread that holds the lock may use
+            the loop's objects, but must not schedule anything. A fork waits for this lock.
     """
 
     def __init__(self) -> None:
@@ -60,7 +60,8 @@ class LoopThread:
         self.turn = fork_locks.new_lock()
         self._loop = asyncio.SelectorEventLoop(_selector(self.turn, self._is_green))
         self._is_stopped = False
-        self._lock = threading.RLock()  # held while work is submitted, so that none is after `stop`
+        # Held while submitting work, so that nothing is submitted after `stop`.
+        self._lock = threading.RLock()
         self._thread = threading.Thread(target=self._serve, name="holdfast", daemon=True)
         self._thread.start()
 
@@ -77,7 +78,10 @@ class LoopThread:
                     self._loop.close()
 
     def _wait(self, for_loop: Callable[[], T]) -> T:
-        """A signal handler may use the client while its thread has the turn. The loop then needs it."""
+        """Calls `for_loop`, which waits for the loop, with this thread's hold on `turn` released.
+
+        A signal handler may use the client while its thread holds that lock, which the loop then needs.
+        """
         try:
             self.turn.release()
         except RuntimeError:
@@ -103,7 +107,7 @@ class LoopThread:
             if not tasks:
                 work.close()
             elif not tasks[0].cancel() and not tasks[0].cancelled():
-                tasks[0].exception()  # or asyncio would log it
+                tasks[0].exception()  # mark it as retrieved, or asyncio would log it
 
         try:
             self._submit(start)
@@ -122,7 +126,7 @@ class LoopThread:
         return task.result()
 
     async def run_for_task(self, work: Coroutine[Any, Any, T]) -> T:
-        """As `run`, for a task of another event loop, which keeps running."""
+        """Runs a coroutine on this loop and awaits it from another loop, without blocking that loop."""
         outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
 
         def report(task: asyncio.Task[T]) -> None:
@@ -169,10 +173,13 @@ class LoopThread:
         self._wait(self._thread.join)
 
     def stop_soon(self, inner: weakref.ref[Any], close: Close) -> None:
-        """Stops the loop after FORGOTTEN_S, for a client that was garbage-collected without being closed.
+        """Stops the loop after `FORGOTTEN_S`, for a client that was garbage-collected without being closed.
 
-        inner: its asyncio client, which is closed first if something still refers to it. If not, `close`
-        ends its connections. Takes no lock, because the garbage collector may run this at any point.
+        Takes no lock, because the garbage collector may run this at any point.
+
+        Args:
+            inner: The asyncio client, which is closed first if it still exists.
+            close: Closes the connections if the asyncio client no longer exists.
         """
         if not self.birth.is_inherited:
             with suppress(RuntimeError):  # closed already
@@ -187,7 +194,7 @@ class LoopThread:
 
 
 def _take(items: queue.SimpleQueue[T]) -> T:
-    """Waits for an item. On Windows a signal does not end such a wait, so Ctrl-C needs pauses in it."""
+    """Waits for an item. On Windows it polls, because Ctrl-C cannot interrupt the wait there."""
     while sys.platform == "win32":
         with suppress(queue.Empty):
             return items.get(timeout=0.2)

@@ -27,11 +27,12 @@ from holdfast._shared.network.transport_error import describe
 from holdfast._shared.protocol import wire
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 
-DIAL_S: Final = 0.25  # for each step; over longer distances the hop between threads does not matter
-DIAL_SHARE: Final = 0.1  # of the call's timeout, at most
+# The timeout for each step of connecting. With a more distant node, the thread switch is negligible anyway.
+DIAL_S: Final = 0.25
+DIAL_SHARE: Final = 0.1  # the largest share of the call's timeout that one step of connecting may use
 DIAL_PAUSE_S: Final = 5.0
 IDLE_S: Final = 0.02  # after this time, the node may have closed the socket
-KIND_BYTES_MAX: Final = 32 << 10  # the kernel takes so much without waiting for the node
+KIND_BYTES_MAX: Final = 32 << 10  # the kernel buffers this much without waiting for the node
 RECEIVE_BYTES: Final = 64 << 10
 
 
@@ -48,7 +49,7 @@ class _Line:
         self.socket.close()  # a signal handler can raise at any point, so no `finally` is sure to do it
 
     def receive(self) -> bytes:
-        """The next message. Raises OSError; after a TimeoutError it may be called again."""
+        """Returns the next message, or raises OSError. It may be called again after a TimeoutError."""
         while not self._buffer or (message := direct.take_message(self._buffer)) is None:
             data = self.socket.recv(RECEIVE_BYTES)
             if not data:
@@ -57,7 +58,7 @@ class _Line:
         return message
 
     def is_quiet(self, now: float) -> bool:
-        """Whether nothing has come since the last answer: no goodbye, and not the end."""
+        """Returns whether the node has neither sent data nor disconnected since its last response."""
         if now - self._liveness.heard_at < IDLE_S:
             return True
         self.socket.setblocking(False)
@@ -69,7 +70,10 @@ class _Line:
         return False
 
     def exchange(self, frame: bytes, call: Call) -> tuple[Any, bool]:
-        """The Answers to a frame, and whether the node has said goodbye. Waits by the rules of a stream."""
+        """Sends a frame, and returns its `Answers` and whether the node has said goodbye.
+
+        While waiting, it applies the same liveness checks as a stream.
+        """
         self.socket.sendall(direct.framed(frame))
         liveness, is_over, now = self._liveness, False, time.monotonic()
         liveness.expect_answer(now)
@@ -97,7 +101,10 @@ class _Line:
 
 
 def _is_of_socket(problem: BaseException) -> bool:
-    """False for what a signal handler of the program raises, such as the TimeoutError of an alarm."""
+    """Returns whether an exception came from socket code rather than from a signal handler.
+
+    For example, the application's alarm handler may also raise TimeoutError.
+    """
     trace = problem.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
@@ -115,13 +122,13 @@ class OwnThread:
     def __init__(self, session: Session, thread: LoopThread) -> None:
         self._session = session
         self._thread = thread
-        self._lines: dict[NodeStream, _Line] = {}  # those that are not in use
+        self._lines: dict[NodeStream, _Line] = {}
         self._dial_at = 0.0
 
     async def submit(
         self, namespace: str, where: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float
     ) -> Answer:
-        """See `Session.submit`."""
+        """Runs an operation like `Session.submit`, making the first attempt in this thread if possible."""
         session, prepared = self._session, None
         if session.tracer is not None and session.tracer.lacks_span():
             with session.tracer.span(wire.kind_name(kind), namespace):
@@ -172,7 +179,7 @@ class OwnThread:
         except ClientUnusableError:
             closed = error(Reason.STOPPED, "the client was closed")
             if call.done():
-                call.exception()  # or asyncio would log it
+                call.exception()  # mark it as retrieved, or asyncio would log it
             raise closed.under(call.final_outcome(closed)) from None
 
     def _trace_of(self, call: Call) -> bytes:
@@ -180,7 +187,7 @@ class OwnThread:
         return wire.traces([(call.sequence, parent)]) if parent else b""
 
     def _begin_sending(self, call: Call) -> bool:
-        """False: `close` in another thread has already ended the call as refused."""
+        """Marks the call as sent. Returns False if `close` in another thread has already failed it."""
         with self._thread.turn:
             if not call.done():
                 call.frame = Frame(1, call.started)
@@ -198,7 +205,10 @@ class OwnThread:
         return await call
 
     def _line_to(self, stream: NodeStream, call: Call) -> _Line | None:
-        """Takes the line to the stream's node, or opens one. Raises OSError."""
+        """Returns an idle or new connection to the stream's node, or None if the loop must send the call.
+
+        Raises OSError if connecting fails.
+        """
         line, target = self._lines.pop(stream, None), stream.target
         if line is not None:
             if line.is_quiet(call.started):
@@ -228,7 +238,7 @@ class OwnThread:
         return line
 
     def close(self, *, only_ended: bool = False) -> None:
-        """Closes the lines that are not in use; only_ended: those whose stream has ended."""
+        """Closes the idle connections. With `only_ended`, it keeps connections whose stream is ready."""
         for stream in list(self._lines):
             if not (only_ended and stream.ready) and (line := self._lines.pop(stream, None)):
                 line.socket.close()

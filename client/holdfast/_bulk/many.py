@@ -2,11 +2,12 @@
 
 Invariants:
 
-- All operations end by one deadline. If the caller has set no timeout for the whole list, every answer moves
-  the deadline: a slow machine gets more time, but a cluster that does not answer is still reported in time.
-  A read that has waited too long behind others is then sent again.
-- An operation that a limit of the namespace has refused is sent again when it is the first in line, unless a
-  later write has its key. So a list runs at the limit, although all in flight together may need too long.
+- All operations share one deadline. If the caller set no timeout for the whole list, every response extends
+  the deadline, so a slow machine gets more time but an unresponsive cluster is still reported promptly. In
+  that mode, a read that timed out while waiting behind others is sent again.
+- An operation that was refused by a namespace limit is sent again when it reaches the front of the queue,
+  unless a later write has the same key. A list therefore proceeds at the permitted rate, even if the
+  operations in flight would together take longer than the timeout.
 - No operation remains in flight after `run_all` ends. If the caller cancels it, all unfinished operations are
   cancelled.
 """
@@ -39,7 +40,8 @@ Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple
 IN_FLIGHT_MAX: Final = 1024  # eight full frames; more would only wait in the client
 IN_FLIGHT_BYTES_MAX: Final = 1 << 24  # a few frames of large values, so that none waits long to be sent
 SHARD_RUN: Final = 64  # consecutive operations for one shard; those in flight still keep 16 shards busy
-LIMIT_WAIT_SHARE: Final = 0.5  # of the time left; the session can then pause for as long as a refusal asks
+# The largest share of the remaining time to wait for a limit, so that the session can honour the retry delay.
+LIMIT_WAIT_SHARE: Final = 0.5
 
 
 def keys_of(keys: Iterable[str | bytes]) -> list[bytes]:
@@ -71,7 +73,10 @@ def pairs_of(items: Items) -> list[tuple[bytes, bytes]]:
 
 
 def _pair(given: object, at: int) -> tuple[str | bytes, str | bytes]:
-    """Accepts any ordered iterable of two. Text would be split into characters, and sets have no order."""
+    """Converts an ordered iterable of two items to a pair.
+
+    It rejects strings, which would be split into characters, and sets, which have no order.
+    """
     if isinstance(given, str | bytes | bytearray | memoryview | Mapping | AbstractSet) or not isinstance(
         given, Iterable
     ):
@@ -88,7 +93,7 @@ def _with_position(position: int, problem: InvalidError) -> HoldfastError:
 
 
 def span(backend: Backend, name: str, namespace: str) -> AbstractContextManager[None]:
-    """In a trace, all operations within it share one span."""
+    """Returns a context manager that traces all operations inside it as one span."""
     tracer = getattr(backend, "tracer", None)  # only a session has one
     return tracer.span(name, namespace) if tracer is not None and tracer.lacks_span() else nullcontext()
 
@@ -106,13 +111,13 @@ async def run_all(
     """Runs operations and returns their results in order. Raises SomeFailedError if any has failed.
 
     Args:
-        backend: executes the operations.
-        namespace: of all keys.
-        operations: pairs of key and kind.
-        level: of reads, or WRITE.
-        timeout_s: for all operations.
-        result_of: converts an answer to a result.
-        extend_deadline: timeout_s counts from the latest answer instead, until an operation fails because the
+        backend: The backend that executes the operations.
+        namespace: The namespace of all keys.
+        operations: Pairs of a key and an encoded operation.
+        level: The read level, or `WRITE`.
+        timeout_s: The timeout for the whole list.
+        result_of: Converts a response to a result.
+        extend_deadline: Restart the timeout after every response, until an operation fails because the
             cluster cannot serve it.
     """
     order = _order_of_sending(backend.map, namespace, operations)
@@ -138,7 +143,7 @@ async def _run_in_order(
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
     in_flight_bytes = 0
-    deadlines: list[float] = []  # of each operation
+    deadlines: list[float] = []  # one for each operation
     outcomes: list[T | HoldfastError] = []
 
     async def end_first() -> None:
@@ -149,9 +154,9 @@ async def _run_in_order(
                 deadline = loop.time() + timeout_s
         except HoldfastError as failure:
             at, now = len(outcomes), loop.time()
-            ran_out = now >= deadlines[at]  # it may report an earlier failure
+            ran_out = now >= deadlines[at]  # a timed-out call may report an earlier failure
             is_late = failure.reason is Reason.DEADLINE or (ran_out and may_pass(failure.reason))
-            # Others were answered since: the node is busy with large values.
+            # If other reads have completed meanwhile, the node is merely busy with large values.
             is_overtaken = level != WRITE and extend_deadline and is_late and now < deadline
             if is_overtaken or _waits_for_limit(failure, operations, at, level, deadline - now):
                 key, kind = operations[at]
@@ -186,10 +191,10 @@ async def _run_in_order(
 def _order_of_sending(
     shards: ShardMap, namespace: str, operations: Sequence[tuple[bytes, Kind]]
 ) -> Sequence[int]:
-    """Returns the positions of the operations in runs for one shard. Those of one key keep their order.
+    """Returns the operations' positions, grouped into runs for one shard each.
 
-    A frame costs a log entry or a read round for each of its shards. Without runs, a frame for 200 shards
-    would pay that for every two or three keys.
+    Operations on the same key keep their order. A frame costs a log entry or a read round for each of its
+    shards. Without runs, a frame for 200 shards would pay that for every two or three keys.
     """
     if len(operations) <= WIDE_FRAME_OPERATIONS_MAX:
         return range(len(operations))
@@ -208,7 +213,10 @@ def _order_of_sending(
 def _waits_for_limit(
     failure: HoldfastError, operations: Sequence[tuple[bytes, Kind]], at: int, level: int, left_s: float
 ) -> bool:
-    """Whether a limit has refused this operation for less than the time left, and it would undo no other."""
+    """Returns whether to resend an operation that a namespace limit has refused.
+
+    The retry delay must fit into the remaining time, and the retry must not overwrite a later write.
+    """
     if failure.outcome is not Outcome.REFUSED or not is_of_limit(failure):
         return False
     later = operations[at + 1 : at + IN_FLIGHT_MAX] if level == WRITE else ()
@@ -220,22 +228,22 @@ def _waits_for_limit(
 async def put_all(
     backend: Backend, namespace: str, writes: Sequence[tuple[bytes, Kind]], timeout_s: float
 ) -> None:
-    """For `holdfast load`, whose rows are checked already and each have their own time to live."""
+    """Runs the writes of `holdfast load`, which are already validated and each have their own TTL."""
     await run_all(backend, namespace, writes, WRITE, timeout_s, lambda _: None, extend_deadline=True)
 
 
 def reading(answer: Answer) -> Reading:
-    """The result of a read."""
+    """Converts the response to a get into a `Reading`."""
     result, served = answer
     if type(result) is Reading:
         return result
     revision = result.revision
-    # Half the cost of a named tuple's constructor.
+    # This costs half as much as the named tuple's constructor.
     return tuple.__new__(Reading, (result.value if revision else None, revision, result.ttl_ms, served))
 
 
 def put_result(answer: Answer) -> PutResult:
-    """The result of a put without conditions."""
+    """Converts the response to an unconditional put into a `PutResult`."""
     return answer[0] if type(answer[0]) is PutResult else PutResult(answer[0].revision)
 
 
@@ -254,7 +262,7 @@ def _submit(
 
 
 def _results(as_sent: Sequence[T | HoldfastError], order: Sequence[int], *, has_effect: bool) -> list[T]:
-    """The results in the given order, if every operation succeeded. Raises SomeFailedError otherwise."""
+    """Returns the results in the caller's order, or raises SomeFailedError if any operation failed."""
     outcomes = list(as_sent)
     for position, outcome in zip(order, as_sent, strict=True):
         outcomes[position] = outcome

@@ -85,7 +85,7 @@ class Backend(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ScanRequest:
-    """What to scan. All pages of a scan have the same request."""
+    """The parameters of a scan, which are the same for all of its pages."""
 
     keys: KeyRange
     limit: int
@@ -98,7 +98,7 @@ class ScanRequest:
 async def read_page(
     backend: Backend, namespace: str, request: ScanRequest, from_: bytes, timeout_s: float
 ) -> Page:
-    """Reads one page, starting at the cursor `from_`; empty: at the start of the range."""
+    """Reads one page from the cursor `from_`, or from the start of the range if the cursor is empty."""
     progress = _RangeProgress(backend, namespace, request.keys, timeout_s, from_)
     while True:
         part = progress.next_part()
@@ -187,7 +187,7 @@ class _RangeProgress:
         self._map_changes = 0
 
     def remaining(self) -> KeyRange:
-        """The places from the cursor to the end of the range."""
+        """Returns the range of places from the cursor to the end."""
         known = self._backend.map
         units = known.units_of(self._namespace)
         if self._knows_units and units != self._units:
@@ -197,17 +197,17 @@ class _RangeProgress:
         return KeyRange(max(self.cursor, whole.start), whole.end)
 
     def next_part(self) -> KeyRange:
-        """The first of the remaining places, up to the end of their shard."""
+        """Returns the part of the remaining range that lies in its first shard."""
         rest = self.remaining()
         shard = self._backend.map.at(self._namespace, rest.start)
         return rest.intersect(shard.range) if shard is not None else rest
 
     def request_range(self, part: KeyRange) -> tuple[KeyRange, KeyRange | None]:
-        """The keys and the places that a request for this part names. Only hashed namespaces need places."""
+        """Returns the keys and places to request for this part. Only hashed namespaces need places."""
         return (self._keys, part) if self._units.hashed else (part, None)
 
     def encode_delete(self, part: KeyRange, *, paged: bool) -> bytes:
-        """The operation that deletes this part."""
+        """Encodes the operation that deletes this part."""
         keys, places = self.request_range(part)
         return wire.delete_range(keys, paged, places)
 
@@ -226,7 +226,7 @@ class _RangeProgress:
         return max(TIMEOUT_S_MIN, self._deadline - asyncio.get_running_loop().time())
 
     async def wait_for_new_map(self, refused: RefusedError) -> None:
-        """Returns when the request can be retried with a newer map. Raises if retrying it is no use."""
+        """Waits until the request can be retried with a newer map. Raises if a retry cannot help."""
         self._map_changes += 1
         if refused.reason not in _MAP_CHANGED:
             raise refused
@@ -242,7 +242,7 @@ def _map_keeps_changing(times: int) -> HoldfastError:
 
 
 class ItemIterator(AsyncIterator[Item]):
-    """An async generator of items. It explains the mistake when it is used like a list."""
+    """An async iterator over scanned items that raises a helpful error if it is used like a list."""
 
     def __init__(self, items: AsyncGenerator[Item, None]) -> None:
         self._items = items

@@ -1,4 +1,4 @@
-"""The near cache in front of the calls for devices. A document is a key, so the same watch follows it."""
+"""The near cache for device calls. A document is stored as a key, so the same watch covers it."""
 
 from __future__ import annotations
 

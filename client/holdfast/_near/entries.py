@@ -13,14 +13,14 @@ from holdfast.types import Level, Reading, ServedFromMemory
 from holdfast.watch import WatchPart
 
 ENTRY_BYTES: Final = 512  # the objects around a key and its value
-UNWATCHED_MS: Final = 250  # the age up to which a value is served that no watch follows
-SPARED_MAX: Final = 64  # used entries that one new entry may pass over
+UNWATCHED_MS: Final = 250  # the maximum age at which a value is served if no watch covers it
+SPARED_MAX: Final = 64  # how many recently used entries one insertion may skip when it evicts
 _BOUNDED: Final = Level.BOUNDED
 _new: Final = tuple.__new__
 
 
 class Form:
-    """What an entry can answer, as bits. A device's whole document includes its settings."""
+    """Bit flags for the kinds of read that an entry can serve. A whole document includes the settings."""
 
     VALUE: Final = 0b001
     DESIRED: Final = 0b010
@@ -28,7 +28,10 @@ class Form:
 
 
 class Entry:
-    """The result of a linearizable read that was sent at `read_ms`. part: was running by then, if any."""
+    """The cached result of a linearizable read that was sent at `read_ms`.
+
+    `part` is the watch part that already covered the key at that time, if there was one.
+    """
 
     __slots__ = ("form", "is_used", "part", "read_ms", "reading", "size")
 
@@ -44,11 +47,11 @@ class Entry:
 
 
 class Entries:
-    """See the module docstring.
+    """The entries of a near cache, limited by their total size.
 
     Attributes:
-        tightest_ms: the smallest bound that was asked for; its owner resets it.
-        served: keys of hits, which its owner takes.
+        tightest_ms: The smallest staleness bound requested since the session last reset this value.
+        served: The keys that have had a hit since the session last collected them.
     """
 
     def __init__(self, max_bytes: int) -> None:
@@ -59,7 +62,7 @@ class Entries:
         self._max_bytes = max_bytes
 
     def hit(self, key: bytes, bound_ms: int, form: int = Form.VALUE) -> Reading | None:
-        """The value, if its age is proven to be within the bound."""
+        """Returns the cached value if its age is proven to be within the bound, and None otherwise."""
         entry = self.by_key.get(key)
         if entry is None or entry.form & form != form:
             return None
@@ -71,7 +74,8 @@ class Entries:
             age_ms = max(0, int(now - max(entry.read_ms, part.proven_ms))) + 1
             self.tightest_ms = min(self.tightest_ms, bound_ms)
         value, revision, ttl_ms, served = entry.reading
-        # Looked up again: in between, the loop's thread may have handled a change and a later proof.
+        # Look the key up again, because the loop's thread may have handled a change and a later proof
+        # meanwhile.
         if age_ms > bound_ms or 0 < ttl_ms <= held_ms or self.by_key.get(key) is not entry:
             return None
         entry.is_used = True
@@ -80,7 +84,7 @@ class Entries:
         return _new(Reading, (value, revision, ttl_ms and ttl_ms - held_ms, served))
 
     def add(self, key: bytes, entry: Entry) -> None:
-        """Makes room by second chance: the oldest entries go, unless they were used."""
+        """Adds an entry, evicting the oldest ones if necessary. Recently used entries get a second chance."""
         self.remove(key)
         if entry.size > self._max_bytes // 2:
             return

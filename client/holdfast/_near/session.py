@@ -1,10 +1,11 @@
-"""A session with a near cache: fills it, and takes out what changes.
+"""A session that fills a near cache and invalidates the entries whose keys change.
 
 Invariants:
 
-- A value is read at level LINEARIZABLE, so it has every change that the watch has reported before.
-- It is only kept if no change of its key was reported, and no own write of it began, since the read was sent.
-- While its own write of a key is under way, the key is neither served nor kept.
+- Values are read at level LINEARIZABLE, so they include every change that the watch reported earlier.
+- A value is kept only if, since its read was sent, the watch has reported no change to the key and this
+  client has started no write to it.
+- While this client is writing a key, the key is neither served from the cache nor added to it.
 """
 
 from __future__ import annotations
@@ -36,24 +37,24 @@ PREFIXES_MAX: Final = 100
 BYTES_MIN: Final = 4096
 PROBES_A_BOUND: Final = 4
 PROBE_MS_MIN, PROBE_MS_MAX = 50, 1000
-UNPROVEN_MS: Final = 3000  # then a watch moves to another replica
+UNPROVEN_MS: Final = 3000  # a watch moves to another replica after this long without a proof
 HOT_KEYS_MAX: Final = 1024
-HOT_MS: Final = 10_000  # after its last hint or hit
+HOT_MS: Final = 10_000  # how long a key stays hot after its last hint or hit
 CHORES_S: Final = 2.0
 TOUCH_BYTES: Final = (
     256 << 10
-)  # read again at each round of chores, so that nodes do not evict them as unused
+)  # how much is re-read in each maintenance round, so that nodes do not evict cached keys as unused
 TOUCH_S: Final = 0.2
-"""The timeout of such a read. It is too short for a retry after a limit of the namespace has refused it."""
+"""The timeout of those re-reads. It is too short to allow a retry after a namespace limit refuses one."""
 TOUCH_CUT, TOUCH_GROWTH = 8, 1.25
-"""A round after a failed read reads an eighth as much. Each other round reads a quarter more."""
+"""The factors by which the re-read budget shrinks after a failed read, and grows in every other round."""
 _ALL: Final = b""  # represents all keys while a range is being deleted
 
 
 class _Load(NamedTuple):
     sent_ms: float
     deadline_ms: float
-    waiting: list[tuple[asyncio.Future[Answer], int, int]]  # each with the read's age for it, and its bound
+    waiting: list[tuple[asyncio.Future[Answer], int, int]]  # (future, age of the read when it joined, bound)
 
 
 class _Changes(Watch):
@@ -82,10 +83,7 @@ class _Changes(Watch):
 
 
 class NearSession(Session):
-    """See the module docstring."""
-
     def __init__(self, name: str, channels: Channels, namespace: str, settings: NearCache) -> None:
-        """Raises InvalidError."""
         self.prefixes = checked_prefixes(settings)
         super().__init__(name, channels=channels)
         self.entries = Entries(settings.max_bytes)
@@ -112,7 +110,7 @@ class NearSession(Session):
         self.forget(_ALL)
 
     def forget(self, key: bytes) -> None:
-        """Removes the key's entry, and spoils its running read."""
+        """Removes the key's entry, and prevents a read in flight from being cached."""
         if key == _ALL:
             self.entries.clear()
             self._loads.clear()
@@ -182,7 +180,7 @@ class NearSession(Session):
 
     @contextmanager
     def reading_device(self, key: bytes, form: int) -> Iterator[Callable[[Reading], None]]:
-        """Encloses a linearizable read. The function keeps its result, unless a change has overlapped it."""
+        """Wraps a linearizable read, and yields a function that caches its result unless the key changed."""
         load, part = _Load(elapsed_ms(), 0, []), self._part_of(key)  # Without a deadline, no get shares it.
         if part is not None and key not in self._writing and _ALL not in self._writing:
             self._loads.setdefault(key, load)
@@ -198,7 +196,7 @@ class NearSession(Session):
                 del self._loads[key]
 
     def _part_of(self, key: bytes) -> WatchPart | None:
-        """The part of a watch that reports all changes of the key from now on."""
+        """Returns the watch part that will report every change to the key from now on, if there is one."""
         for prefix, watch in self._watches.items():
             if key.startswith(prefix) and not watch.over:
                 place = watch.units.placed(key)
@@ -273,7 +271,7 @@ class NearSession(Session):
                 call.add_done_callback(self._touched)
 
     def _touched(self, call: asyncio.Future[Answer]) -> None:
-        """These reads count against the namespace's rates, which the program needs for its own calls."""
+        """Slows down after a failed re-read, because re-reads use up the application's rate limits."""
         self._is_throttled |= call.exception() is not None
 
 
@@ -297,7 +295,7 @@ def _bound_of(get: wire.Kind) -> int:
 
 
 def _written_by(kind: wire.Kind) -> list[bytes]:
-    """The keys of a transaction or of a delete of a range."""
+    """Returns the keys that a transaction may write, or `_ALL` for a range delete."""
     message = wire.OperationMessage.FromString(wire.encoded(kind))
     steps = (*message.txn.then, *message.txn.otherwise)
     return [step.key for step in steps if not step.HasField("get")] if message.HasField("txn") else [_ALL]

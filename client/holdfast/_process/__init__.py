@@ -1,1 +1,1 @@
-"""Adapts a client to its process: event loops, forks, green threads, suspended time, the installation."""
+"""Adapts a client to its process: event loops, forks and green threads."""

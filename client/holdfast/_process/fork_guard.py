@@ -27,7 +27,8 @@ _INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which
 _UWSGI_FORKS_OTHERS: Final = frozenset({"mule", "mules", "spooler", "daemonize2"})
 _UWSGI_FALSE: Final = (b"false", b"off", b"no", b"0")
 
-_process = os.getpid(), 0  # with its count; one value, as several threads may notice a fork together
+# The process id and the fork count are one value, because several threads may notice a fork at once.
+_process = os.getpid(), 0
 _loops: Final[weakref.WeakSet[asyncio.AbstractEventLoop]] = weakref.WeakSet()
 _inherited: Final[set[asyncio.AbstractEventLoop]] = set()
 
@@ -44,7 +45,7 @@ class OwnerProcess:
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this process was forked from the owner's process since."""
+        """Whether the current process is a fork of the one that created this object."""
         return self.forks != count()
 
     def check(self) -> None:
@@ -63,7 +64,7 @@ class OwnerProcess:
 
 
 def count() -> int:
-    """How many forks have led to this process, also those that run no hooks, as uWSGI's by default."""
+    """Returns how many forks led to this process, including forks without hooks (uWSGI's default)."""
     pid, forks = _process
     return forks if pid == os.getpid() else _forked(forks)
 
@@ -76,7 +77,7 @@ def _forked(earlier: int) -> int:
 
 
 def check_threads_allowed() -> None:
-    """For whatever starts threads. Raises ClientUnusableError if this process will fork without hooks."""
+    """Raises ClientUnusableError if this process will fork without hooks. Call it before starting threads."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is not None and hasattr(uwsgi, "opt") and _will_fork_without_hooks(uwsgi):
         message = (
@@ -87,7 +88,11 @@ def check_threads_allowed() -> None:
 
 
 def _will_fork_without_hooks(uwsgi: Any) -> bool:
-    """Without a master, the process that loads the program forks the other workers and becomes the first."""
+    """Returns whether uWSGI will fork this process without running Python's fork hooks.
+
+    Without a master, the process that loads the application forks the other workers and then becomes the
+    first worker.
+    """
     master = uwsgi.masterpid()
     is_parent = os.getpid() == master if master else uwsgi.worker_id() == 0
     forks_workers = bool(master) or uwsgi.numproc > 1

@@ -1,4 +1,4 @@
-"""Locks that a fork waits for, so that it does not catch a thread of the SDK inside a library of C.
+"""Locks that a fork waits for, so that no SDK thread is inside a C library when it happens.
 
 OpenSSL and the system's resolver have locks of their own. If a thread of the parent holds one at the fork,
 the child hangs in its first handshake or lookup. That is likely: a client makes both in the background right
@@ -14,14 +14,14 @@ import weakref
 from typing import Final
 
 WAIT_S: Final = 1.0
-"""A fork waits this long for all locks together. A thread that needs longer waits for the network."""
+"""The total time that a fork waits for the locks. A thread that takes longer is waiting for the network."""
 
 _locks: Final[set[weakref.ref[threading.RLock]]] = set()
-_held: Final[dict[int, list[threading.RLock]]] = {}  # by the thread that forks
+_held: Final[dict[int, list[threading.RLock]]] = {}  # keyed by the forking thread
 
 
 def new_lock() -> threading.RLock:
-    """A lock that is acquired before each fork of this process, and released in the parent after it."""
+    """Returns a lock that is acquired before every fork and released in the parent afterwards."""
     lock = threading.RLock()
     _locks.add(weakref.ref(lock, _locks.discard))
     return lock
@@ -30,7 +30,7 @@ def new_lock() -> threading.RLock:
 def _acquire_all() -> None:
     held = _held[threading.get_ident()] = []
     deadline, seen = time.monotonic() + WAIT_S, set[object]()
-    while new := _locks - seen:  # a thread that is waited for may make more
+    while new := _locks - seen:  # other threads may create more locks while this one waits
         seen |= new
         for reference in new:
             lock = reference()

@@ -18,7 +18,10 @@ from holdfast.errors import ClientUnusableError, Reason
 
 
 def are_used() -> bool:
-    """Whether threads are greenlets of gevent. Raises ClientUnusableError if a loop cannot wait in one."""
+    """Returns whether gevent has replaced threads with greenlets.
+
+    Raises ClientUnusableError if Python is patched in a way that an event loop cannot work with.
+    """
     threads, waiting = _library(_thread.start_new_thread), _library(select.select)
     if "eventlet" in (threads, waiting):
         message = "eventlet has replaced Python's threads or select: use gevent, threads or processes"
@@ -34,7 +37,7 @@ def _library(function: object) -> str:
 
 
 def selector_class() -> type[selectors.BaseSelector]:
-    """The selector that lets other greenlets run while it waits."""
+    """Returns the selector class that lets other greenlets run while it waits."""
     from gevent.selectors import GeventSelector  # only programs that use gevent have it
 
     kind: type[selectors.BaseSelector] = GeventSelector
@@ -42,10 +45,10 @@ def selector_class() -> type[selectors.BaseSelector]:
 
 
 def keep_loop_private() -> None:
-    """From now on, an event loop that this greenlet runs is the running loop only while the greenlet runs.
+    """Hides this greenlet's event loop from all other greenlets.
 
-    It may pause anywhere, for example in a handler of the log. But only gevent's hub resumes it, and it
-    always returns there. So the hub's calls exchange the loop.
+    The greenlet may pause anywhere, for example in a log handler. However, only gevent's hub resumes it, and
+    control always returns to the hub, so the running loop is swapped around the hub's calls.
     """
     import gevent
 
@@ -64,7 +67,7 @@ def keep_loop_private() -> None:
 
     own = gevent.getcurrent()
     own.switch, own.throw = exchanging(own.switch), exchanging(own.throw)
-    gevent.sleep(0)  # to be resumed in that way
+    gevent.sleep(0)  # yield once, so that the hub resumes this greenlet through the wrapper
 
 
 def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
@@ -80,7 +83,10 @@ def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
 
 
 def rest() -> None:
-    """Never returns. Unlike threads, greenlets survive a fork, and those of the parent must not continue."""
+    """Suspends this greenlet forever.
+
+    Greenlets survive a fork, but the parent's must not run in the child.
+    """
     import gevent
 
     while True:

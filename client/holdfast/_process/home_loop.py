@@ -34,14 +34,14 @@ class HomeLoop:
     """The event loop in which an object was created and must be used.
 
     Attributes:
-        loop: None after `close`, or if the object was created outside a loop. In the second case it belongs
-            to the first loop that uses it.
+        loop: The owning loop. It is None after `close`, or if the object was created outside a loop, in which
+            case the first loop that uses the object becomes the owner.
     """
 
     __slots__ = ("_is_closed", "_may_move", "_process", "_unfinished", "loop")
 
     def __init__(self, *, may_move: bool = False) -> None:
-        """may_move: another loop may take over when the first one no longer runs."""
+        """Binds to the running loop. With `may_move`, another loop may take over once that one stops."""
         self.loop: AbstractEventLoop | None = running_loop()
         self._may_move = may_move
         self._is_closed = False
@@ -61,7 +61,10 @@ class HomeLoop:
     def finish_before_close(
         self, task: asyncio.Future[Any], otherwise: str, only_if: Callable[[], bool] = lambda: True
     ) -> None:
-        """Lets `close_when_finished` wait for the task. otherwise: what is lost if it does not end."""
+        """Makes `close_when_finished` wait for the task.
+
+        `otherwise` is a log message that says what is lost if the task does not finish.
+        """
         self._unfinished[task] = otherwise, only_if
         task.add_done_callback(self._unfinished.pop)
 
@@ -70,23 +73,23 @@ class HomeLoop:
 
     @property
     def has_unfinished(self) -> bool:
-        """Whether such a task runs."""
+        """Whether a task registered with `finish_before_close` is still running."""
         return bool(self._to_finish())
 
     async def finish(self, timeout_s: float) -> None:
-        """Waits for those tasks, also for the ones that they start, but no longer than this."""
+        """Waits up to `timeout_s` for the registered tasks, including any that are registered meanwhile."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while tasks := self._to_finish():
                     await asyncio.wait(tasks)
 
     def log_unfinished(self, why: str) -> None:
-        """Logs what is lost if those tasks do not end."""
+        """Logs what will be lost if the registered tasks do not finish."""
         for loss in sorted({loss for task, loss in self._to_finish().items() if not task.done()}):
             log.warning("%s: %s", why, loss)
 
     async def close_when_finished(self, timeout_s: float) -> None:
-        """Waits for those tasks, logs the ones that are left, and closes."""
+        """Waits for the registered tasks, closes, and logs any tasks that did not finish."""
         try:
             await self.finish(timeout_s)
         finally:
@@ -119,9 +122,9 @@ class HomeLoop:
 
 
 class NoLoop(HomeLoop):
-    """For a client whose coroutines run without an event loop (`_blocking/own_thread.py`)."""
+    """A stand-in for clients whose coroutines run without an event loop (`_blocking/own_thread.py`)."""
 
     __slots__ = ()
 
     def check(self) -> None:
-        """Its owner has made the checks."""
+        """Does nothing, because the blocking client has already made the checks."""

@@ -15,7 +15,7 @@ waits_by_default: Final = ContextVar("holdfast.waits_by_default", default=True)
 
 @contextlib.contextmanager
 def not_waiting() -> Iterator[None]:
-    """In this block, `connect` and `connect_blocking` wait for the cluster only with `wait=True`."""
+    """Makes `wait=False` the default of `connect` and `connect_blocking` within the block."""
     before = waits_by_default.set(False)
     try:
         yield

@@ -1,7 +1,11 @@
-"""Administers a cluster from a program: namespaces, nodes, shards and plans. See docs/guide/sdk.md.
+"""Manages a cluster's namespaces, nodes, shards and plans from a program. See docs/guide/sdk.md.
+
+```python
+import holdfast.admin
 
 async with holdfast.admin.connect("127.0.0.1:7400") as admin:
     await admin.create_namespace("shop", exist_ok=True)
+```
 """
 
 from holdfast.admin._blocking import BlockingAdminClient, connect_blocking

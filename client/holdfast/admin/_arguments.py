@@ -1,4 +1,4 @@
-"""Checks the types of the arguments of `holdfast.admin`. The rules for their values are the node's."""
+"""Checks the argument types of `holdfast.admin`. The node validates the values."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from holdfast.v1.types_pb2 import NamespaceLimits
 
 
 def number(given: object, field: str, *, least: int = 1, bits: int = 32) -> int:
-    """For most fields 0 would silently mean a default."""
+    """Validates an unsigned integer. By default it rejects 0, which most fields would treat as unset."""
     if not least <= (found := whole(given, field)) < 1 << bits:
         raise invalid(field, f"must be {least} to 2^{bits} - 1, not {found}")
     return found
 
 
 def id_of(given: object, field: str, attribute: str) -> int:
-    """The number of a shard or plan. attribute: where a result has it."""
+    """Validates the id of a shard or plan. If given the object itself, the error suggests its `attribute`."""
     if hasattr(given, attribute):
         raise wrong_type(field, "a whole number (int)", given, f"{field}.{attribute}")
     return number(given, field, bits=64)
@@ -45,7 +45,7 @@ def set_settings(
     budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None, leases: bool | None,
     compression: bool | None,
 ) -> None:  # fmt: skip
-    """Sets the fields that the two messages share. None leaves one out."""
+    """Sets the fields that both message types share, skipping arguments that are None."""
     if eviction == NOEVICT:
         message.eviction = pb.Namespace.EVICTION_NOEVICT
     elif eviction is not None:
@@ -75,7 +75,7 @@ def _set_limits(message: NamespaceLimits, limits: object) -> None:
 
 
 def check_serves(existing: Namespace, wanted: pb.Namespace) -> None:
-    """Refuses a namespace that lacks a guarantee that was asked for. Other settings are only tuning."""
+    """Raises InvalidError if the namespace lacks a requested guarantee. Tuning settings may differ."""
     units = (wanted.unit_parts, wanted.unit_separator)
     kept = {
         f"eviction={NOEVICT!r}": wanted.eviction != wanted.EVICTION_NOEVICT or existing.eviction == NOEVICT,

@@ -64,7 +64,10 @@ def connect_blocking(
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
 ) -> BlockingAdminClient:
-    """As `holdfast.admin.connect`, for programs without an event loop. Close it, or use it in `with`."""
+    """Connects to a cluster and returns a `BlockingAdminClient`, for programs without an event loop.
+
+    Takes the same arguments as `holdfast.admin.connect`. Close the client, or use it in a `with` statement.
+    """
     settings = checked(endpoints, timeout_s, tls, api_token)
     thread = LoopThread()
     try:

@@ -1,4 +1,4 @@
-"""`holdfast.admin.connect` and its client: plain arguments and results around `holdfast._admin`."""
+"""`holdfast.admin.connect` and its client, which wraps `holdfast._admin` in plain Python types."""
 
 from __future__ import annotations
 
@@ -77,28 +77,37 @@ class AdminClient:
         unit_parts: int = 0,
         unit_separator: str | bytes = b"/",
     ) -> Namespace:
-        """Creates a namespace. Clients can use it when this returns.
+        """Creates a namespace and returns it as soon as clients can use it.
+
+        ```python
+        await admin.create_namespace("fleet", eviction="noevict", hashed=True, shards="auto")
+        ```
 
         Args:
-            name: 1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit.
-            exist_ok: return a namespace that has this name already, with the settings that it has. It is
-                refused if it lacks the "noevict", `strict_ttl`, `hashed` or units that are asked for.
-            eviction: which keys a full namespace evicts: a policy such as "lru". Default: the cluster's best.
-                "noevict": it refuses writes instead, as locks and devices need.
-            limits: what it may use. Default: no limits.
-            budget_bytes: the memory for the keys of each shard. Default: the cluster's.
-            replicas: of each shard, as far as there are nodes. Default: 3.
-            strict_ttl: never return a key that has expired.
-            leases: serve linearizable reads by a lease: faster, but dependent on the nodes' clocks.
-            compression: let nodes compress values. Their dictionaries can keep pieces of deleted values.
-            hashed: spread the keys by the hash of their unit, instead of keeping them in order.
-            shards: how many a hashed namespace starts with; "auto": one for each node. Default: 1.
-            cuts: the keys at which further shards begin, if it is not hashed.
-            unit_parts: so many first parts of a key form its unit, which is never split. 0: the whole key.
-            unit_separator: the byte between the parts of a key.
+            name: 1 to 64 characters from a-z, 0-9, '.', '_' and '-', starting and ending with a letter or
+                digit.
+            exist_ok: If the namespace already exists, return it with its current settings. The call still
+                fails if the namespace lacks a requested guarantee: `"noevict"`, `strict_ttl`,
+                `compression=False`, `hashed` or the units.
+            eviction: The eviction policy, such as `"lru"`. By default the cluster chooses its best policy.
+                With `"noevict"`, which locks and devices need, a full namespace refuses writes instead.
+            limits: The resources that the namespace may use. By default there are no limits.
+            budget_bytes: The memory for the keys of each shard. Defaults to the cluster's setting.
+            replicas: The number of replicas of each shard, if there are enough nodes. Defaults to 3.
+            strict_ttl: Never return a key that has expired.
+            leases: Serve linearizable reads under a lease, which is faster but depends on the nodes' clocks.
+            compression: Let nodes compress values. Compression dictionaries can retain fragments of deleted
+                values.
+            hashed: Distribute keys by the hash of their unit instead of keeping them in order.
+            shards: The initial number of shards of a hashed namespace, or `"auto"` for one per node. Defaults
+                to 1.
+            cuts: The keys at which additional shards begin, in a namespace that is not hashed.
+            unit_parts: How many leading parts of a key form its unit, or 0 for the whole key. A unit is never
+                split across shards.
+            unit_separator: The byte that separates the parts of a key.
 
         Raises:
-            InvalidError: the namespace exists, or an argument is wrong.
+            InvalidError: The namespace already exists, or an argument is invalid.
         """
         wanted = pb.Namespace(
             name=checked_namespace(name),
@@ -130,12 +139,12 @@ class AdminClient:
         return found
 
     async def get_namespace(self, name: str) -> Namespace | None:
-        """None: there is no such namespace, or the user has no permission on it."""
+        """Returns a namespace, or None if it does not exist or the user has no permission on it."""
         checked_namespace(name)
         return next((each for each in await self.list_namespaces() if each.name == name), None)
 
     async def list_namespaces(self) -> list[Namespace]:
-        """Those on which the user has a permission, by name."""
+        """Returns the namespaces on which the user has any permission, sorted by name."""
         return await self._namespaces(None)
 
     async def _namespaces(self, cluster: Connection | None) -> list[Namespace]:
@@ -154,7 +163,14 @@ class AdminClient:
         leases: bool | None = None,
         compression: bool | None = None,
     ) -> Namespace:
-        """Changes the settings that are given; see `create_namespace`. `limits` replaces all limits."""
+        """Changes the given settings of a namespace, and returns the updated namespace.
+
+        The arguments have the same meaning as in `create_namespace`, and None leaves a setting unchanged.
+        `limits` replaces all existing limits.
+
+        Raises:
+            InvalidError: No setting was given, or an argument is invalid.
+        """
         request = pb.SetNamespaceRequest(name=checked_namespace(name))
         set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl, leases, compression)
         if limits is not None:
@@ -164,7 +180,10 @@ class AdminClient:
         return await self._configure(Admin.set_namespace, request, request)
 
     async def delete_namespace(self, name: str) -> None:
-        """Deletes a namespace with all its keys, for good. A refusal names what still needs it."""
+        """Permanently deletes a namespace and all its keys.
+
+        If something still depends on the namespace, the call is refused and the error names it.
+        """
         request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name, dry_run=True)
         cluster = self._connection
         if not (await self._call(Admin.delete_namespace, request, cluster)).knows_jobs:
@@ -178,9 +197,10 @@ class AdminClient:
         self, method: Method[_Configure, _Configured], request: _Configure,
         asked: pb.Namespace | pb.SetNamespaceRequest,
     ) -> Namespace:  # fmt: skip
-        """An older node skips the settings that it does not know. A dry run shows that in time."""
+        """Applies namespace settings, after a dry run that detects any that an older node would ignore."""
         cluster = self._connection
-        for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):  # the second only if the leader has just changed
+        # The second pass finds ignored settings only if the leader has just changed.
+        for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):
             request.dry_run = outcome is Outcome.REFUSED
             answer = await self._call(method, request, cluster)
             ignored = older_nodes.ignored(asked, answer.namespace)
@@ -196,12 +216,17 @@ class AdminClient:
     # ---- nodes and shards ----
 
     async def list_nodes(self) -> list[Node]:
-        """All nodes, by id."""
+        """Returns all nodes of the cluster, sorted by id."""
         answer = await self._call(Admin.list_nodes, pb.ListNodesRequest())
         return sorted(map(node_of, answer.nodes), key=lambda node: node.id)
 
     async def list_shards(self, namespace: str | None = None) -> list[Shard]:
-        """The shards of a namespace in the order of their ranges. Default: those of all namespaces."""
+        """Returns the shards of a namespace in range order, or by default the shards of all namespaces.
+
+        Raises:
+            RefusedError: The namespace does not exist, or the user has no permission on it (reason
+                `UNKNOWN_NAMESPACE`).
+        """
         request = pb.GetMapRequest(namespace="" if namespace is None else checked_namespace(namespace))
         found = list(wire.shard_map((await self._call(Admin.get_map, request)).map).shards)
         if namespace and not found:
@@ -210,9 +235,18 @@ class AdminClient:
         return found
 
     async def split_shard(self, shard: int, *, at: str | bytes | None = None) -> Plan:
-        """Starts to split a shard in two.
+        """Starts splitting a shard in two, and returns the plan without waiting for it.
 
-        at: the first key of the second part; not for a hashed namespace. Default: the middle, by bytes.
+        ```python
+        shards = await admin.list_shards("shop")
+        plan = await admin.split_shard(shards[0].group, at="m")
+        await admin.wait_for_plan(plan.id)
+        ```
+
+        Args:
+            shard: The shard's `group`.
+            at: The first key of the second shard. It cannot be used in a hashed namespace. By default the
+                shard is split into halves of equal size in bytes.
         """
         request = pb.SplitShardRequest(group=id_of(shard, "shard", "group"), middle=True)
         if at is not None:
@@ -220,13 +254,18 @@ class AdminClient:
         return plan_of((await self._call(Admin.split_shard, request)).plan)
 
     async def merge_shards(self, shard: int, other: int) -> Plan:
-        """Starts to merge two neighbours that are on the same nodes."""
+        """Starts merging two adjacent shards that are on the same nodes, and returns the plan."""
         first, second = id_of(shard, "shard", "group"), id_of(other, "other", "group")
         request = pb.MergeShardsRequest(group=first, other=second)
         return plan_of((await self._call(Admin.merge_shards, request)).plan)
 
     async def move_shard(self, shard: int, nodes: Iterable[int]) -> Plan:
-        """Starts to move a shard, so that exactly the nodes with these ids have it. The first will lead."""
+        """Starts moving a shard to other nodes, and returns the plan without waiting for it.
+
+        Args:
+            shard: The shard's `group`.
+            nodes: The ids of all nodes that should hold the shard afterwards. The first becomes the leader.
+        """
         ids = [number(node, "nodes") for node in several(nodes, "nodes", "node ids")]
         if not ids:
             raise invalid("nodes", "needs the id of at least one node")
@@ -234,7 +273,12 @@ class AdminClient:
         return plan_of((await self._call(Admin.move_shard, request)).plan)
 
     async def transfer_leader(self, shard: int, node: int | None = None) -> int:
-        """Lets another replica lead a shard, and returns its node's id. Default: the most current one."""
+        """Transfers a shard's leadership to another replica, and returns the new leader's node id.
+
+        Args:
+            shard: The shard's `group`.
+            node: The id of the new leader. Defaults to the most up-to-date replica.
+        """
         request = pb.TransferLeaderRequest(
             group=id_of(shard, "shard", "group"),
             to_node=0 if node is None else number(node, "node"),
@@ -245,21 +289,28 @@ class AdminClient:
     # ---- plans ----
 
     async def list_plans(self, *, include_ended: bool = False) -> list[Plan]:
-        """The running plans, also the planner's, newest first. include_ended: then the latest ended ones."""
+        """Returns the running plans, newest first, including those that the cluster started itself.
+
+        With `include_ended`, the most recently ended plans follow them.
+        """
         request = pb.ListPlansRequest(ended=flag(include_ended, "include_ended"), limit=PLANS_MAX)
         return [plan_of(each) for each in (await self._call(Admin.list_plans, request)).plans]
 
     async def get_plan(self, plan: int) -> Plan:
-        """The plan with this id. Raises InvalidError if the cluster knows none."""
+        """Returns the plan with this id. Raises `InvalidError` if the cluster does not know it."""
         request = pb.GetPlanRequest(id=id_of(plan, "plan", "id"))
         return plan_of((await self._call(Admin.get_plan, request)).plan)
 
     async def wait_for_plan(self, plan: int, *, timeout_s: float | None = None) -> Plan:
-        """Returns the plan when it is done.
+        """Waits until a plan is done, and returns it.
+
+        Args:
+            plan: The plan's id.
+            timeout_s: How long to wait. By default there is no limit.
 
         Raises:
-            ConditionFailedError: it was cancelled, and the shards are unchanged.
-            DeadlineError: no end was seen within `timeout_s`. That stops nothing. Default: no limit.
+            ConditionFailedError: The plan was cancelled, and the shards are unchanged.
+            DeadlineError: The plan was not seen to end in time. The timeout does not stop the plan.
         """
         ended = await self._ended(self._connection, plan, seconds(timeout_s, "timeout_s"))
         if ended.phase != "done":
@@ -270,11 +321,15 @@ class AdminClient:
         return ended
 
     async def cancel_plan(self, plan: int, *, timeout_s: float | None = None) -> Plan:
-        """Cancels a plan, and returns it when it is cancelled. The shards are then unchanged.
+        """Cancels a plan, and returns it once the cancellation is complete. The shards stay unchanged.
+
+        Args:
+            plan: The plan's id.
+            timeout_s: How long to wait. By default there is no limit.
 
         Raises:
-            ConditionFailedError: it had ended, or was too far to be cancelled.
-            UnknownOutcomeError: no end was seen within `timeout_s`. Default: no limit.
+            ConditionFailedError: The plan had already ended, or had progressed too far to be cancelled.
+            UnknownOutcomeError: The plan was not seen to end in time.
         """
         request, timeout_s = (
             pb.CancelPlanRequest(id=id_of(plan, "plan", "id")),
@@ -310,7 +365,7 @@ class AdminClient:
             raise error(
                 Reason.DEADLINE, f"plan {plan} was not seen to end in {seconds_text(timeout_s or 0)}"
             ) from None
-        return found or await self.get_plan(plan)  # which reports that the client is closed
+        return found or await self.get_plan(plan)  # `get_plan` raises because the client is closed
 
     # ---- the connection ----
 
@@ -332,10 +387,10 @@ class AdminClient:
     async def _call(
         self, method: Method[Request, Response], request: Request, cluster: Connection | None = None
     ) -> Response:
-        """Retries what was refused for a reason that passes, such as an election, until the timeout.
+        """Calls a method, and retries transient refusals, such as during an election, until the timeout.
 
-        cluster: the connection with which a method of several steps began. Only a single query may move to
-            a cluster that has replaced it.
+        `cluster` is the connection on which a multi-step operation began. Only a standalone query may move to
+        a cluster that has replaced that one.
         """
         self._home.check()
         is_change, timeout_s = method.changes(request), self._connection.timeout_s
@@ -375,7 +430,7 @@ class AdminClient:
                 # A change goes to one node only. A query finds one that still answers, however long ago the
                 # last call was: a frozen node or a forgotten connection would leave the outcome unknown.
                 await self._learn(connection, await connection.get_map(pb.GetMapRequest(), timeout_s=query_s))
-                # It has its full time, because a change that is cut short has an unknown outcome.
+                # The change gets the full timeout, because cutting it short leaves its outcome unknown.
                 return await connection.call(method, request)
             answer = await connection.call(method, request, timeout_s=query_s)
             if isinstance(answer, pb.ListNamespacesResponse) and answer.warning:
@@ -394,9 +449,9 @@ class AdminClient:
             connection.endpoints = list(dict.fromkeys([*connection.endpoints, *nodes.values()]))
 
     async def _wait_for_nodes(self, cluster: Connection, name: str, *, exists: bool) -> None:
-        """Nodes learn of a new or deleted namespace a moment later, and a client may ask any of them.
+        """Waits until the nodes know that a namespace was created or deleted, since clients may use any.
 
-        The change is stored by now, so a node that fails, is silent or stays behind is no error.
+        The change is already stored, so it is not an error if a node fails, does not respond or lags behind.
         """
 
         async def has_it(node: Connection) -> bool:
@@ -426,10 +481,16 @@ def connect(
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
 ) -> Connecting[AdminClient]:
-    """Connects to a cluster and returns an `AdminClient`. Await it, or use it in `async with`.
+    """Connects to a cluster and returns an `AdminClient`. Await the call, or use it in `async with`.
 
-    Arguments, environment variables and errors are those of `holdfast.connect`. Any node that answers is
-    enough, also one without a majority.
+    ```python
+    async with holdfast.admin.connect("127.0.0.1:7400") as admin:
+        for node in await admin.list_nodes():
+            print(node.id, node.address, node.is_up)
+    ```
+
+    The arguments, environment variables and errors are the same as for `holdfast.connect`. One responding
+    node is enough to connect, even if it cannot reach a majority.
     """
 
     async def make() -> AdminClient:
@@ -445,7 +506,7 @@ def checked(
     tls: Tls | bool | None,
     api_token: str | os.PathLike[str] | None,
 ) -> Settings:
-    """Raises the errors of wrong arguments."""
+    """Validates the arguments of `connect` and fills in their defaults."""
     level = Level.LINEARIZABLE
     return check_settings(
         endpoints, DEFAULT_NAMESPACE, level, timeout_s, None, "", tls, api_token, False, None
@@ -453,7 +514,7 @@ def checked(
 
 
 async def open_admin(given: Settings) -> AdminClient:
-    """Waits until a node has answered, and learns the others from it."""
+    """Opens an admin client, waits for a node to respond, and discovers the other nodes from it."""
     client = AdminClient(given)
     try:
         await client._learn(client._connection, await client._call(Admin.get_map, pb.GetMapRequest()))
@@ -469,7 +530,7 @@ async def open_admin(given: Settings) -> AdminClient:
 def _first_shards(
     shards: int | Literal["auto"] | None, cuts: Iterable[str | bytes], *, hashed: bool
 ) -> tuple[int, list[bytes]]:
-    """How many a new namespace has (0: one for each node), and where those after the first begin."""
+    """Returns a new namespace's shard count (0 for one per node) and the boundaries between its shards."""
     starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
     if hashed and starts:
         raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")

@@ -1,4 +1,4 @@
-"""What the methods of `holdfast.admin` return. Later releases may add fields."""
+"""The result types of `holdfast.admin`. Later releases may add fields."""
 
 from __future__ import annotations
 
@@ -15,14 +15,15 @@ NOEVICT = "noevict"
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """What a namespace may use, in all shards and at all nodes together. None: no limit.
+    """The resources that a namespace may use across all shards and nodes. None means no limit.
 
     Attributes:
-        bytes: of its keys and values, without further replicas. A key counts 64 bytes more than its size.
-        keys: their number.
-        operations_per_s: reads and writes.
-        bytes_per_s: read and written.
-        watches: open at the same time.
+        bytes: The total size of keys and values, not counting additional replicas. Each key adds 64 bytes of
+            overhead.
+        keys: The number of keys.
+        operations_per_s: The number of reads and writes per second.
+        bytes_per_s: The bytes read and written per second.
+        watches: The number of watches that are open at the same time.
     """
 
     bytes: int | None = None
@@ -34,12 +35,13 @@ class Limits:
 
 @dataclass(frozen=True, kw_only=True)
 class Namespace:
-    """A namespace. Its settings are the arguments of `AdminClient.create_namespace`.
+    """The settings and size of a namespace. `AdminClient.create_namespace` describes the settings.
 
     Attributes:
-        shards: their number.
-        keys: their number, up to a few seconds ago. None: not known, or the user may not see it.
-        bytes: their size, in the same way.
+        shards: The number of shards.
+        keys: The number of keys, which may be a few seconds old, or None if it is unknown or the user may not
+            see it.
+        bytes: The size of the stored data, or None in the same cases as `keys`.
     """
 
     name: str
@@ -63,10 +65,11 @@ class Node:
     """A node of the cluster.
 
     Attributes:
-        address: HOST:PORT for clients.
-        is_up: whether the node that was asked hears from it.
-        zone: empty if it has none.
-        version: of Holdfast. Empty: not known.
+        id: The node's id.
+        address: The `HOST:PORT` that clients connect to.
+        is_up: Whether the node that served the request is in contact with this node.
+        zone: The node's zone, or an empty string if it has none.
+        version: The node's Holdfast version, or an empty string if it is unknown.
     """
 
     id: int
@@ -77,22 +80,24 @@ class Node:
 
     @property
     def host(self) -> str:
-        """The host of its address, in lower case and without brackets. Its nodes fail together."""
+        """The host part of `address`, in lower case and without brackets. Nodes on one host fail together."""
         return host_of(self.address)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """A split, merge or move. The cluster carries it out by itself.
+    """A split, merge or move of shards, which the cluster carries out in the background.
 
     Attributes:
-        kind: "split", "merge" or "move".
-        phase: "prepare", "seal", "retire", then "done"; or "cancelling", then "cancelled".
-        has_ended: whether it is done or cancelled.
-        sources: the shards that it replaces.
-        targets: the shards that it creates. Each has a new `group`, also after a move.
-        reason: who has asked for it, for people.
-        progress: what it waits for, or why it was cancelled, for people.
+        id: The id to pass to `get_plan`, `wait_for_plan` and `cancel_plan`.
+        kind: One of "split", "merge" and "move".
+        phase: The current phase. A plan goes through "prepare", "seal", "retire" and "done", or ends with
+            "cancelling" and "cancelled".
+        has_ended: Whether the plan is done or cancelled.
+        sources: The shards that the plan replaces.
+        targets: The shards that the plan creates. Each has a new `group`, even after a move.
+        reason: A human-readable note on who requested the plan.
+        progress: A human-readable note on what the plan is waiting for, or why it was cancelled.
     """
 
     id: int
@@ -106,7 +111,7 @@ class Plan:
 
 
 def namespace_of(found: pb.Namespace) -> Namespace:
-    """Older nodes send 0 for a setting that has its default."""
+    """Converts a namespace message. Older nodes send 0 for a setting that has its default value."""
     is_counted = not found.uncounted_shards
     limits = {field.name: value for field, value in found.limits.ListFields()}
     return Namespace(

@@ -1,4 +1,4 @@
-"""Change queues: what `client.changes` is and returns. See docs/guide/changes.md."""
+"""The change queue API, `client.changes`, and its result types. See docs/guide/changes.md."""
 
 from holdfast.changes._client import BlockingChangeQueues, ChangeQueues
 from holdfast.changes._results import Backlog, Change, ChangePage, Consumer, Refusals, Round

@@ -1,4 +1,7 @@
-"""`client.changes`, async and blocking: checks arguments, names results. `_remote.py` or `_fake.py` calls."""
+"""The asyncio and blocking forms of `client.changes`.
+
+They validate arguments and convert results. `_remote.py` or `_fake.py` makes the calls.
+"""
 
 from __future__ import annotations
 
@@ -46,26 +49,26 @@ from holdfast.v1 import placement_pb2
 PARALLEL_MAX: Final = 64
 WAIT_S_MAX: Final = 10.0
 CHANGE_MEMORY_BYTES: Final = 128
-"""The least that a change takes in this process, however short its key and value are."""
+"""The minimum memory that a change occupies in this process, however short its key and value are."""
 REASON_CHARACTERS_MAX: Final = 200
 SLOW_TIMEOUT_S: Final = 10.0
-"""The least default timeout of calls that carry a page, or that wait for all shards."""
+"""The minimum default timeout for calls that carry a page or wait for all shards."""
 _Asked = tuple[Callable[[Any], Any], Any, "asyncio.Future[Any]"]
-"""A function for the caller's thread, its argument, and the place for its result."""
+"""A function to run in the caller's thread, its argument, and the future for its result."""
 
 
 class Service(Protocol):
-    """holdfast.v1.Changes, and the methods of Placement for consumers."""
+    """The interface to `holdfast.v1.Changes` and to the consumer methods of `Placement`."""
 
     @property
     def map(self) -> ShardMap: ...
 
     async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
-        """place: one that the call concerns. Raises HoldfastError."""
+        """Sends a request and returns the response, or raises HoldfastError. `place` is a routing hint."""
 
 
 class _Client(Protocol):
-    """What `ChangeQueues` uses of a `Client`."""
+    """The part of `Client` that `ChangeQueues` needs."""
 
     namespace: str
     timeout_s: float
@@ -75,11 +78,22 @@ class _Client(Protocol):
 
 
 class ChangeQueues:
-    """The consumers of the client's namespace. Each has a queue that keeps changes until it confirms them.
+    """Manages and reads the change queues of a namespace. Available as `client.changes`.
 
-    `create` and `drop` need the `admin` permission, and reading needs `consume`. Errors are those of
-    `Client`. Where a method takes a `Consumer` instead of a name, it fails if that one was dropped
-    (UNKNOWN_CONSUMER) or the cluster was recovered since (BAD_TOKEN), so no gap goes unnoticed.
+    Each consumer has a queue that keeps changes until the consumer confirms them.
+
+    ```python
+    async def handle(page):
+        for change in page.changes:
+            print(change.key, change.value)
+
+    consumer = await client.changes.create("search", prefix="product/")
+    await client.changes.follow(consumer, handle)
+    ```
+
+    `create` and `drop` need the `admin` permission, and reading needs `consume`. The methods raise the same
+    errors as `Client`. If you pass a `Consumer` instead of a name, no gap can go unnoticed: the call fails if
+    that consumer has been dropped (`UNKNOWN_CONSUMER`) or the cluster has been recovered (`BAD_TOKEN`).
     """
 
     def __init__(self, client: _Client, service: Service) -> None:
@@ -100,18 +114,23 @@ class ChangeQueues:
         copy_number: int = 0,
         timeout_s: float | None = None,
     ) -> Consumer:
-        """Adds a consumer, which gets every change from now on. Call it again to change `bytes_max`.
+        """Creates and returns a consumer that receives every change from now on.
+
+        Call it again to change `bytes_max` or `copy_number`.
 
         Args:
-            name: 1 to 64 of a-z, 0-9, '.', '_' and '-'. A namespace has at most 16 consumers.
-            prefix: it gets only these keys.
-            copies: it first gets the keys that exist.
-            stores: it writes to a database. So it gets only writes and removals: no `delete`, expiry or
-                eviction, and nothing that `holdfast.patterns` caches. See `wait`.
-            bytes_max: the size of its queue in each shard, at least 1 MiB. Default: as before, or 64 MiB.
-            starts_over: a full queue is dropped and the keys are copied again. Default: it refuses writes.
-            copy_number: raise it to get all keys that exist once more. The queue stays.
-            timeout_s: seconds until the call fails.
+            name: 1 to 64 characters from a-z, 0-9, '.', '_' and '-'. A namespace has at most 16 consumers.
+            prefix: Receive only the keys with this prefix.
+            copies: Begin with a copy of the existing keys.
+            stores: Declares that the consumer writes to a database (see `wait`). It then receives only writes
+                and `remove` calls, and not `delete` calls, expiries, evictions or values that
+                `holdfast.patterns` caches.
+            bytes_max: The capacity of the queue in each shard, at least 1 MiB. Defaults to the current
+                capacity, or to 64 MiB for a new consumer.
+            starts_over: When the queue is full, drop it and copy the keys again. By default a full queue
+                refuses writes.
+            copy_number: Increase this number to receive all existing keys again. The queue is kept.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 10.
         """
         size = 0 if bytes_max is None else whole(bytes_max, "bytes_max")
         if bytes_max is not None and not QUEUE_BYTES_MIN <= size <= QUEUE_BYTES_MAX:
@@ -134,7 +153,7 @@ class ChangeQueues:
         )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
-        """The consumers, each with what waits for it, if that is known."""
+        """Returns the namespace's consumers, each with its backlog if that is known."""
         found = await self._call(placement_pb2.ListNamespacesRequest(), timeout_s)
         for namespace in found.namespaces:
             if namespace.name == self._client.namespace:
@@ -142,7 +161,11 @@ class ChangeQueues:
         raise error(Reason.UNKNOWN_NAMESPACE, f"there is no namespace {self._client.namespace!r}")
 
     async def drop(self, name: str, *, discard: bool = False, timeout_s: float | None = None) -> None:
-        """Removes a consumer, if it exists. It is refused while changes wait for it, unless `discard`."""
+        """Removes a consumer, if it exists.
+
+        Raises:
+            ConditionFailedError: The consumer has unconfirmed changes, and `discard` is False.
+        """
         request = placement_pb2.SetNamespaceRequest(
             name=self._client.namespace, drop_consumer=_name(name), discard_changes=flag(discard, "discard")
         )
@@ -164,28 +187,34 @@ class ChangeQueues:
         wait_s: float = 0.5,
         lease_s: float | None = LEASE_MS_DEFAULT / 1000,
     ) -> int:
-        """Calls `handle` with each page of changes, and confirms the page when it returns.
+        """Calls `handle` with each page of changes, and confirms the page when `handle` returns.
 
-        It runs until it is cancelled, and outlasts outages. If `handle` raises, it ends with that exception,
-        and the page stays in the queue. A change may come twice. It waits while another `follow` reads the
-        consumer, and raises CONDITION_FAILED if that one takes over.
+        The call runs until it is cancelled, and continues through outages. If `handle` raises, the exception
+        propagates and the page stays in the queue. A change may be delivered more than once. While another
+        `follow` is reading the same consumer, this one waits.
 
         Args:
-            consumer: or its name.
-            handle: may return {key: reason} for changes that it cannot apply. They are set aside.
-            on_round: learns up to which time all is handled, even while nothing changes.
-            once: return after one round through all keys, and fail in an outage or if another reader stays.
-            refused: handle only the changes that are set aside. Needs `once`.
-            empty: also call `handle` with pages that have no change.
-            parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
-                read ahead. A page has about 1 MiB at most, and less if there are more than 8.
-            limit: changes in a page, 1 to 4000.
-            wait_s: the length of a round in which nothing changes, 0.01 to 10.
-            lease_s: another reader may take over if this process is silent for this long, 1 to 600.
-                None: take no lease, because the target itself refuses a former reader.
+            consumer: A consumer or its name.
+            handle: Processes a page. It may return `{key: reason}` for changes that it cannot apply, which
+                are then set aside.
+            on_round: Called with the time up to which all changes have been handled, even while nothing
+                changes.
+            once: Return after one round through all keys. The call then fails during an outage, or if another
+                reader keeps the consumer.
+            refused: Handle only the changes that were set aside. Requires `once`.
+            empty: Also call `handle` for pages without changes.
+            parallel: How many pages from different ranges are handled concurrently, from 1 to 64. The same
+                number is read ahead. A page holds up to about 1 MiB, or less if `parallel` is above 8.
+            limit: The maximum number of changes in a page, from 1 to 4000.
+            wait_s: How long a round lasts when nothing changes, from 0.01 to 10 seconds.
+            lease_s: How long this process may be silent before another reader can take over, from 1 to 600
+                seconds. Pass None to take no lease, if your target system itself rejects a former reader.
 
         Returns:
-            With `once`: the time up to which all is handled, in ms since 1970.
+            With `once`, the Unix time in milliseconds up to which all changes have been handled.
+
+        Raises:
+            ConditionFailedError: Another reader has taken over.
         """
         if not 1 <= whole(parallel, "parallel") <= PARALLEL_MAX:
             raise invalid("parallel", f"must be 1 to {PARALLEL_MAX}, not {parallel}")
@@ -250,17 +279,20 @@ class ChangeQueues:
         peek: bool = False,
         timeout_s: float | None = None,
     ) -> ChangePage:
-        """Reads a page. Its changes stay in the queue until `confirm`. Most programs use `follow` instead.
+        """Reads a page of changes, which stay in the queue until you `confirm` it.
+
+        Most programs use `follow` instead.
 
         Args:
-            consumer: or its name.
-            start: `next` of the page before. Default: begin a round.
-            end: the place before which the round ends. Default: after the last key.
-            limit: changes in the page, 1 to 4000.
-            wait_s: if there is no change, wait for one this long, at most 10 s.
-            refused: only the changes that are set aside, with the reasons.
-            peek: only look, even while another client follows the consumer. The page cannot be confirmed.
-            timeout_s: seconds until the call fails.
+            consumer: A consumer or its name.
+            start: The previous page's `next`. By default a new round begins.
+            end: The place at which the round ends (exclusive). By default it ends after the last key.
+            limit: The maximum number of changes in the page, from 1 to 4000.
+            wait_s: How long to wait for a change if there is none, at most 10 seconds.
+            refused: Return only the changes that were set aside, with their reasons.
+            peek: Inspect the queue, even while another client follows the consumer. Such a page cannot be
+                confirmed.
+            timeout_s: The timeout in seconds.
         """
         if not 0 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
             raise invalid("wait_s", f"must be 0 to {WAIT_S_MAX:g} s, not {wait_s}")
@@ -278,10 +310,17 @@ class ChangeQueues:
         discard: bool = False,
         timeout_s: float | None = None,
     ) -> int:
-        """Removes a page's changes from the queue, and returns how many. Keys that have changed again stay.
+        """Removes a page's changes from the queue, and returns how many were confirmed.
 
-        refusals: {key: reason}. These changes are set aside instead, until a later one replaces them.
-        discard: of a page of refused changes: the others were given up, so `wait` must not call them stored.
+        Keys that have changed again since the page was read stay in the queue.
+
+        Args:
+            page: A page returned by `take`.
+            refusals: The changes that could not be applied, as `{key: reason}`. Each is set aside until a
+                later change replaces it.
+            discard: For a page of refused changes, marks the removed changes as abandoned, so that `wait`
+                does not report them as stored.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 10.
         """
         if not isinstance(page, ChangePage):
             raise wrong_type("page", "a page of `take`", page)
@@ -292,17 +331,20 @@ class ChangeQueues:
         return int((await self._call(request, self._slow(timeout_s), page.places.start)).confirmed)
 
     async def wait(self, key: str | bytes, revision: int = 0, *, timeout_s: float | None = None) -> None:
-        """Returns when a write or removal is in the database: all consumers that store have confirmed it.
+        """Waits until a write or removal has reached the database.
+
+        That is the case once every consumer that `stores` the key has confirmed the change.
 
         Args:
-            key: the key, or the name of a device.
-            revision: the revision that the write returned. Without it, the call flushes the key: it waits
-                for the latest change since the consumer was created, and says nothing about older ones.
-            timeout_s: seconds until the call fails. Default: the client's.
+            key: The key, or the name of a device.
+            revision: The revision that the write returned. Without it, the call waits for the key's latest
+                change since the consumer was created, and guarantees nothing about earlier changes.
+            timeout_s: Overrides the client's timeout.
 
         Raises:
-            DeadlineError: it is not stored yet. It stays in the queue, and will be.
-            RefusedError: NOT_STORED: the database has refused it. UNKNOWN_CONSUMER: nobody stores this key.
+            DeadlineError: The change is not stored yet. It stays in the queue and will be stored later.
+            RefusedError: The database rejected the change (reason `NOT_STORED`), or no consumer stores this
+                key (`UNKNOWN_CONSUMER`).
         """
         raw, namespace = key_bytes(key), self._client.namespace
         request = pb.ChangesWaitRequest(
@@ -310,7 +352,7 @@ class ChangeQueues:
         )
         try:
             await self._call(request, timeout_s, self._service.map.units_of(namespace).placed(raw))
-        except DeadlineError as problem:  # the last attempt often ends without a word from its node
+        except DeadlineError as problem:  # the last attempt often times out without a message from the node
             advice = f": {wait_advice(namespace)}"
             message = f"{raw[:80]!r} is not known to be stored yet ({problem.message.replace(advice, '')})"
             raise error(Reason.DEADLINE, message + advice) from None
@@ -350,7 +392,7 @@ class ChangeQueues:
         return page_of(await self._call(request, limit_s, places.start), places.start, asked_at)
 
     def _cuts(self, prefix: bytes, places: KeyRange) -> builtins.list[bytes]:
-        """Where the shards begin that have keys of the prefix in this range, but for the first."""
+        """Returns the boundaries between the shards that hold the prefix's keys within `places`."""
         known, namespace = self._service.map, self._client.namespace
         wanted = known.units_of(namespace).places_of(KeyRange.of_prefix(prefix)) or EVERYWHERE
         return [shard.range.start for shard in known.overlapping(namespace, places.intersect(wanted))[1:]]
@@ -376,7 +418,11 @@ def _lease_ms(lease_s: float | None) -> int:
 
 
 def _receipt(page: ChangePage, refusals: Refusals | None, name: str = "refusals") -> dict[str, Any]:
-    """The fields that confirm a page. A mistaken key would confirm the change that was meant."""
+    """Returns the request fields that confirm a page.
+
+    A refusal for a key outside the page is an error, because a mistyped key would confirm the change that the
+    caller meant to refuse.
+    """
     if refusals is None:
         return {"receipt": page.receipt}
     if not isinstance(refusals, Mapping):
@@ -391,7 +437,7 @@ def _receipt(page: ChangePage, refusals: Refusals | None, name: str = "refusals"
 
 
 def _awaiting(function: Callable[[Any], Any], field: str) -> Callable[[Any], Awaitable[Any]]:
-    """Accepts a plain function too."""
+    """Wraps a plain or async callback in a coroutine function."""
     if not callable(function):
         raise wrong_type(field, "a function", function)
 
@@ -402,7 +448,7 @@ def _awaiting(function: Callable[[Any], Any], field: str) -> Callable[[Any], Awa
         except asyncio.CancelledError as problem:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
-            # Its range would end without a word, while the others continue.
+            # Otherwise this range would stop silently while the others continue.
             raise RuntimeError(f"`{field}` has awaited something that was cancelled") from problem
 
     return call
@@ -435,7 +481,11 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         wait_s: float = 0.5,
         lease_s: float | None = LEASE_MS_DEFAULT / 1000,
     ) -> int:
-        """See `ChangeQueues.follow`. The functions run in the caller's thread, one call at a time."""
+        """Calls `handle` with each page of changes, and confirms the page when `handle` returns.
+
+        The arguments, result and errors are the same as for `ChangeQueues.follow`. The callbacks must be
+        plain functions, and run one at a time in the caller's thread.
+        """
         asked: asyncio.Queue[_Asked | None] = asyncio.Queue()
 
         def relayed(function: Callable[[Any], Any]) -> Callable[[Any], Awaitable[Any]]:

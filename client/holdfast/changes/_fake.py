@@ -37,9 +37,9 @@ _NAMES: Final = {
 
 @dataclass
 class _Queue:
-    """A reader has all of it until it ends: no process can die here.
+    """The queue of one consumer. A reader's lease never expires, because no process can crash in the fake.
 
-    copied_to: the first copy has reached this key; None: it has ended.
+    `copied_to` is the key that the initial copy has reached, or None if no copy is in progress.
     """
 
     consumer: types_pb2.Consumer
@@ -75,7 +75,7 @@ class FakeChanges:
         self._backend, self._namespace = backend, namespace
         self._queues: dict[str, _Queue] = {}
         self._created = 0
-        self._revision = 0  # up to which the history is queued
+        self._revision = 0  # the history has been queued up to this revision
 
     @property
     def _store(self) -> Any:
@@ -93,7 +93,7 @@ class FakeChanges:
     # ---- changes in ----
 
     def apply(self, operation: wire.OperationMessage, now_ms: int) -> wire.Result:
-        """As `FakeStore.apply`."""
+        """Applies an operation to the store and queues the resulting changes."""
         store, queues, txn = self._store, self._queues.values(), operation.txn
         store.expire(now_ms)
         self._follow_history()
@@ -120,7 +120,10 @@ class FakeChanges:
         return result
 
     def _counts(self, steps: Any, at: int) -> Iterator[tuple[_Queue, bytes, int | None, int]]:
-        """Lets a key's first increment continue from its queued write, and yields the marks that it needs."""
+        """Makes a key's first increment continue from its queued write.
+
+        Yields the queue, key, `counted_from` and `counted_at` for each change that must be marked.
+        """
         step, key = steps[at], steps[at].key
         pending = [(queue, queue.changes.get(key)) for queue in self._queues.values() if queue.stores(key)]
         if not pending or not step.HasField("increment") or step.increment.cached:
@@ -211,7 +214,7 @@ class FakeChanges:
         return response
 
     def _described(self, name: str) -> Any:
-        """A consumer with its statistics."""
+        """Returns a consumer's message with its stats filled in."""
         queue = self._queues[name]
         consumer = deepcopy(queue.consumer)
         figures = consumer.figures
@@ -324,7 +327,7 @@ class FakeChanges:
             raise error(Reason.DEADLINE, f"{request.key!r} still waits in a queue")
 
     async def _until(self, holds: Callable[[], bool], limit_s: float) -> bool:
-        """Waits in real time: another task is to make it true."""
+        """Waits in real time for another task to make the condition true, and returns whether it holds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(limit_s):
                 while not (holds() or self._backend.closed):
@@ -335,7 +338,7 @@ class FakeChanges:
 
 
 def _writes_of(key: bytes, steps: Any) -> list[str]:
-    """What the steps do to the key's value."""
+    """Returns the kinds of write that the steps make to the key's value."""
     kinds = (
         "cached"
         if step.put.cached or step.increment.cached
@@ -349,7 +352,7 @@ def _writes_of(key: bytes, steps: Any) -> list[str]:
 
 
 def _hidden_writes(steps: Any) -> Iterator[bytes]:
-    """The keys whose write a later step would keep from a consumer that stores."""
+    """Yields the keys whose write a later step would hide from a storing consumer."""
     written: dict[bytes, str] = {}
     for step in steps:
         kind = step.WhichOneof("kind")

@@ -35,7 +35,7 @@ T = TypeVar("T")
 PAUSE_MS_MAX: Final = 1000.0
 PAGES_BYTES: Final = 8 << 20
 COPY_TASKS_MAX: Final = 8
-"""Enough to hide a long round trip. More would only take memory."""
+"""The maximum number of tasks in a copy. It is enough to hide a long round trip; more only costs memory."""
 Handled = tuple[ChangePage, Refusals | None]
 """A page that is yet to be confirmed."""
 _Halves = list[asyncio.Task[int]]
@@ -43,12 +43,12 @@ _Halves = list[asyncio.Task[int]]
 
 @dataclass
 class Follower:
-    """See the module docstring.
+    """One run of `follow`, which takes, handles and confirms pages in several ranges concurrently.
 
     Attributes:
-        take: given a range, the page to confirm first, and whether it may wait.
-        cuts: where the shards inside a range begin.
-        check: raises if the client is closed.
+        take: Fetches a page, given a range, a page to confirm first, and whether it may wait for changes.
+        cuts: Returns the shard boundaries inside a range.
+        check: Raises if the client is closed.
     """
 
     take: Callable[[KeyRange, Handled | None, bool], Awaitable[ChangePage]]
@@ -71,7 +71,7 @@ class Follower:
         self._renewals: dict[bytes, asyncio.Task[None]] = {}  # by receipt
 
     async def run(self) -> int:
-        """Returns `Round.all_complete_ms`. Raises the first exception of any range."""
+        """Follows all ranges and returns `Round.all_complete_ms`, or raises the first error of any range."""
         # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task, here the caller's.
         return await asyncio.create_task(self._run())
 
@@ -113,11 +113,11 @@ class Follower:
 
     @property
     def page_bytes(self) -> int:
-        """The size of a page. So many ranges need no more memory than a few."""
+        """The size of a page, which shrinks as tasks are added so that total memory stays constant."""
         return PAGES_BYTES // self._task_count
 
     def _divide(self, places: KeyRange) -> list[KeyRange]:
-        """Gives each shard of the range its own, as far as `parallel` allows."""
+        """Splits the range at shard boundaries, into as many parts as `parallel` allows."""
         starts = [places.start, *self.cuts(places)]
         wanted = min(len(starts), max(1, self.parallel - self._task_count + 1))
         bounds = [starts[n * len(starts) // wanted] for n in range(wanted)]
@@ -126,7 +126,10 @@ class Follower:
         return parts
 
     async def _round(self, places: KeyRange, handled: Handled | None) -> tuple[Handled | None, int]:
-        """Returns the last page, which the next Take confirms, and the time up to which all was handled."""
+        """Handles one round of a range.
+
+        Returns the last page, which the next Take confirms, and the time up to which all changes are handled.
+        """
         may_wait = not self.once and self._complete_ms[places] > 0
         halves: _Halves = []
         handled, complete_ms = await self._walk(places, handled, may_wait, halves)
@@ -143,7 +146,7 @@ class Follower:
     async def _walk(
         self, places: KeyRange, handled: Handled | None, may_wait: bool, halves: _Halves
     ) -> tuple[Handled | None, int]:
-        """As `_round`, without the parts that it adds to `halves`."""
+        """Handles the pages of a range like `_round`, but does not wait for the tasks it adds to `halves`."""
         page = await self._take(places, handled, may_wait)
         handled, complete_ms = None, page.complete_ms
         while page.next:  # the next page travels while this one is handled

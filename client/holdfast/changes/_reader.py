@@ -1,6 +1,7 @@
-"""Keeps the leases of one run of `follow`: that of the first place, and that of each unconfirmed page.
+"""Maintains the leases of one `follow` call: one on the first place, and one on each unconfirmed page.
 
-Every `follow` begins with the first place, so a second one waits there. Safety rests on the leases of pages.
+Every `follow` starts by leasing the first place, so a second reader waits there. Safety depends only on the
+page leases.
 """
 
 from __future__ import annotations
@@ -25,15 +26,18 @@ _BEFORE_ALL_KEYS: Final = b"\0"
 
 
 def new_id() -> str:
-    """It shows a waiting reader which process has the lease."""
+    """Returns a new reader id. It names the host and process, so that waiting readers can see the holder."""
     host = socket.gethostname().encode("ascii", "replace").decode()[:64]
     return f"{host}/{system.process_id()}/{system.random_bytes(8).hex()}"
 
 
 class Reader:
-    """call: given a request, a timeout and a place. common: the fields of each Take.
+    """Acquires, renews and releases the leases of one reader.
 
-    timeout_s: for calls whose failure ends a `follow` with `once`.
+    Args:
+        call: Sends a request, given a timeout and a place.
+        common: The fields that every Take request shares.
+        timeout_s: The timeout of calls whose failure ends a `follow` with `once`.
     """
 
     def __init__(
@@ -48,9 +52,11 @@ class Reader:
         self._has_first = False
 
     async def acquire(self, timeout_s: float, others: Callable[[], Sequence[bytes]] = list) -> None:
-        """Outwaits the lease of a reader that has died. Raises BusyError while another one lives.
+        """Acquires the lease on the first place, waiting for a dead reader's lease to expire if necessary.
 
-        others: where the other shards begin. If one answers and the first does not, `keep` gets the lease.
+        Raises BusyError while another reader is alive. `others` returns the starts of the other shards. If
+        one of them responds but the first shard does not, this returns early and `keep` acquires the lease
+        later.
         """
         for start in others():
             if await self._answers(b""):
@@ -96,7 +102,7 @@ class Reader:
                     raise
 
     async def check(self, page: ChangePage) -> None:
-        """Before a page is handled: it may have waited, or this process may have been frozen."""
+        """Renews an ageing lease before its page is handled, in case the page waited or the process froze."""
         if elapsed_ms() / 1000 > page.asked_at + self._lease_s / 2:
             await self._renew(page, max(self._call_s, self._timeout_s))
 

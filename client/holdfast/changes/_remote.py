@@ -1,4 +1,4 @@
-"""Makes the calls of `client.changes`, first at the leader of the shard, which need not forward."""
+"""Sends the calls of `client.changes`, trying the shard's leader first to avoid forwarding."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class RemoteChanges:
 
     @property
     def map(self) -> ShardMap:
-        """Answers name neither leaders nor new shards, so a consumer renews its map now and then."""
+        """The shard map, refreshed periodically because responses name neither leaders nor new shards."""
         now = system.monotonic()
         if now >= self._map_at:
             self._session.refresh_map()
@@ -37,7 +37,10 @@ class RemoteChanges:
         return self._session.map
 
     async def _check_level(self, timeout_s: float) -> None:
-        """Older nodes would ignore a new consumer, and seem to be down for all else."""
+        """Raises InvalidError unless the cluster's feature level supports change queues.
+
+        Older nodes would ignore a new consumer, and would appear to be down for all other calls.
+        """
         until = system.monotonic() + min(NEWS_S, timeout_s)
         while not self._session.has_queues:
             if system.monotonic() >= until:

@@ -1,4 +1,4 @@
-"""What the methods of `client.changes` return."""
+"""The result types of `client.changes`."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ Refusals = Mapping[bytes, str]
 """The keys of a page that could not be applied, each with the reason."""
 
 _KINDS: Final = {int(kind): kind for kind in EventKind}
-_new = tuple.__new__  # a third of the time of the constructor
+_new = tuple.__new__  # three times as fast as the constructor
 
 
 class Backlog(NamedTuple):
-    """What waits for a consumer. The statistics are up to a few seconds old.
+    """Statistics on the changes queued for a consumer. They may be a few seconds old.
 
-    All are None while they are not known: a shard or the placement group has no leader, or the user may
-    neither monitor, nor consume, nor read all keys of the namespace.
+    All fields are None while the statistics are unavailable. That happens when a shard or the placement group
+    has no leader, or when the user has no permission to monitor, consume or read the whole namespace.
 
     Attributes:
-        keys: changes that are neither confirmed nor refused.
-        bytes: the size of these and of the refused ones.
-        refused: changes that are set aside.
-        oldest_ms: no change of `keys` has waited longer.
-        fullness: of the fullest shard's queue, from 0 to 1.
-        uncopied_keys: keys of the namespace, of any prefix, that the first copy has not reached.
-        copying_shards: shards whose first copy has not ended.
+        keys: The number of changes that are neither confirmed nor refused.
+        bytes: The size of all queued changes, including refused ones.
+        refused: The number of changes that were set aside.
+        oldest_ms: An upper bound on how long the changes counted in `keys` have waited.
+        fullness: How full the fullest shard's queue is, from 0 to 1.
+        uncopied_keys: The number of keys, with any prefix, that the initial copy has not reached.
+        copying_shards: The number of shards whose initial copy has not finished.
     """
 
     keys: int | None = 0
@@ -44,17 +44,17 @@ class Backlog(NamedTuple):
 
     @property
     def unconfirmed(self) -> int | None:
-        """The changes of `keys` and `refused` together."""
+        """The sum of `keys` and `refused`, or None if they are unknown."""
         return None if self.keys is None or self.refused is None else self.keys + self.refused
 
 
 class Consumer(NamedTuple):
-    """A reader for which a namespace keeps its changes. The settings are those of `ChangeQueues.create`.
+    """A named reader for which a namespace queues changes. `ChangeQueues.create` describes the settings.
 
     Attributes:
-        id: never reused. A consumer that is dropped and created again has another.
-        incarnation: of the cluster. It changes with a recovery, which may lose changes.
-        backlog: only from `ChangeQueues.list`.
+        id: A unique id. A consumer that is dropped and created again gets a new one.
+        incarnation: The cluster's incarnation. It changes after a recovery, which may lose changes.
+        backlog: Statistics on the consumer's queue. Only `ChangeQueues.list` fills them in.
     """
 
     name: str
@@ -70,25 +70,30 @@ class Consumer(NamedTuple):
 
 
 class Change(NamedTuple):
-    """The latest change of a key.
+    """The latest change to a key.
 
     Attributes:
-        kind: PUT, DELETED, EXPIRED or EVICTED. A consumer that stores gets only the first two.
-        value: of a PUT. EXPIRED and EVICTED have it if the last write had not been confirmed.
-        revision: compare only those of one key.
-        ttl_ms: the time that the key had left; 0: it does not expire.
-        refusal: the reason, for a change that was set aside.
-        copied: a copy has found the key, and no change of it is queued. So it may be a cached value.
-        removed_at: for a consumer that stores: the revision of an unconfirmed removal before this PUT. Remove
-            the row first. 0: there is none.
-        counted_from: for a consumer that stores: the value comes from increments that began at this number,
-            which the row need not have. Store it only if there is no row, or the row has that number.
-        counted_at: the revision of the first of these increments.
-        hides_write: the removal, or that of `removed_at`, may have replaced a write that was not applied.
-        inserted_at: for a consumer that stores: the revision of a write that required the key to be absent,
-            on which the value rests. Do not overwrite an existing row. 0: there is none.
-        bounded: an increment since `counted_at` had a bound, so do not add them to another number.
-        changed_at: of a device document: only its fields from this revision on are new. 0: all are.
+        kind: One of `PUT`, `DELETED`, `EXPIRED` and `EVICTED`. A storing consumer (`stores=True`) receives
+            only the first two.
+        key: The key that changed.
+        value: The new value of a `PUT`. `EXPIRED` and `EVICTED` changes carry the last value if its write had
+            not been confirmed.
+        revision: The revision of the change. Only revisions of the same key are comparable.
+        ttl_ms: The key's remaining time to live, or 0 if it does not expire.
+        refusal: The reason why the change was set aside, if it was.
+        copied: Whether the key came from a copy rather than a queued change, and so may be a cached value.
+        removed_at: For a storing consumer, the revision of an unconfirmed removal before this `PUT`, or 0. If
+            it is set, remove the row first.
+        counted_from: For a storing consumer, the starting number of the increments that produced the value.
+            The row may hold a different number, so store the value only if the row is missing or matches.
+        counted_at: The revision of the first of those increments.
+        hides_write: Whether this removal, or the one at `removed_at`, may have replaced a write that was
+            never applied.
+        inserted_at: For a storing consumer, the revision of a write that required the key to be absent and on
+            which the value depends, or 0. If it is set, do not overwrite an existing row.
+        bounded: Whether an increment since `counted_at` had a minimum or maximum. If so, do not apply the
+            increments to a different number.
+        changed_at: For a device document, the revision from which its fields are new, or 0 if all are new.
     """
 
     kind: EventKind
@@ -109,19 +114,26 @@ class Change(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ChangePage:
-    """All changes that one shard had queued for a range. No key is in it twice.
+    """All changes that one shard had queued for a range, with at most one change per key.
 
     Attributes:
-        places: the range. In an ordered namespace places are keys; see `holdfast.units`.
-        is_copy: it is part of a copy, so the range has no other keys of the consumer's prefix.
-        next: `start` for the next page. Empty: the round has ended.
-        complete_ms: every change of the range that was acknowledged before this time is in this page or was
-            handled earlier. By the shard's clock, in ms since 1970.
-        receipt: what `ChangeQueues.confirm` sends. Empty: there is nothing to confirm.
-        start: where the search began. Nothing was queued between it and `places`.
-        middle: in a copy, a place that about halves what the shard has left. Empty: little is left.
-        asked_at: before the page was asked for, in seconds of a clock that runs on while the machine sleeps.
-        message: the node's answer, which `holdfast.v1.Mirrors.Apply` takes as it is.
+        changes: The changes.
+        places: The range that the page covers. In an ordered namespace, places are keys; see
+            `holdfast.units`.
+        is_copy: Whether the page is part of a copy, in which case the range holds no other keys with the
+            consumer's prefix.
+        next: Pass this as `start` to take the next page. It is empty when the round is complete.
+        complete_ms: A Unix time in milliseconds, by the shard's clock. Every change in the range that was
+            acknowledged before then is in this page or was handled earlier.
+        consumer_id: The id of the consumer.
+        incarnation: The cluster's incarnation.
+        receipt: The data that `ChangeQueues.confirm` sends. It is empty if there is nothing to confirm.
+        start: The place where the search began. Nothing was queued between it and `places`.
+        middle: During a copy, a place that roughly halves the rest of the shard. It is empty if little is
+            left.
+        asked_at: When the page was requested, in seconds on a clock that keeps running while the machine
+            sleeps.
+        message: The node's response, which can be passed unchanged to `holdfast.v1.Mirrors.Apply`.
     """
 
     changes: tuple[Change, ...]
@@ -139,13 +151,14 @@ class ChangePage:
 
 
 class Round(NamedTuple):
-    """`ChangeQueues.follow` has gone through a range once more.
+    """The progress that `ChangeQueues.follow` reports after each pass through a range.
 
     Attributes:
-        places: the range. Ranges are divided when their shards are.
-        complete_ms: every change of the range that was acknowledged before this time was handled, or
-            replaced by a later one that is still to come. In ms since 1970.
-        all_complete_ms: the same for the whole namespace. 0: a range has not ended its first round.
+        places: The range. A range is divided when its shards split.
+        complete_ms: A Unix time in milliseconds. Every change in the range that was acknowledged before then
+            has been handled, or replaced by a later change that is still to come.
+        all_complete_ms: The corresponding time for the whole namespace, or 0 until every range has completed
+            a round.
     """
 
     places: KeyRange

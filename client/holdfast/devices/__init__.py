@@ -1,4 +1,4 @@
-"""Device documents: what `client.devices` is and returns. See docs/guide/devices.md."""
+"""The device document API, `client.devices`, and its result types. See docs/guide/devices.md."""
 
 from holdfast._shared.documents.section import Stamp
 from holdfast.devices._client import (

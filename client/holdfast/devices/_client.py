@@ -1,4 +1,7 @@
-"""`client.devices`, async and blocking: checks arguments, names results. `_remote.py` or `_fake.py` calls."""
+"""The asyncio and blocking forms of `client.devices`.
+
+They validate arguments and convert results. `_remote.py` or `_fake.py` makes the calls.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,7 @@ Patch = Mapping[str, Any]
 
 
 class Service(Protocol):
-    """holdfast.v1.Devices. Methods raise HoldfastError."""
+    """The interface to the `holdfast.v1.Devices` service. Its methods raise HoldfastError."""
 
     async def call(self, request: Any, timeout_s: float) -> Any: ...
 
@@ -54,7 +57,7 @@ class Service(Protocol):
 
 
 class _Client(Protocol):
-    """What `Devices` uses of a `Client`."""
+    """The part of `Client` that `Devices` needs."""
 
     namespace: str
     _home: HomeLoop
@@ -63,7 +66,10 @@ class _Client(Protocol):
 
 
 class DeviceWatch:
-    """An async iterator over `Changes`. Close it, as `async with` does. A cancelled wait loses nothing."""
+    """An async iterator over the `Changes` of one device, returned by `Devices.watch`.
+
+    Close it, or use it in `async with`. Cancelling a wait for the next item loses no changes.
+    """
 
     def __init__(self, responses: AsyncGenerator[pb.DevicesWatchResponse], check: Callable[[], None]) -> None:
         self._responses = Responses(responses, check)
@@ -75,7 +81,7 @@ class DeviceWatch:
         return changes_of(await self._responses.next())
 
     async def aclose(self) -> None:
-        """Ends the watch, also for a task that waits for it."""
+        """Closes the watch and wakes any task that is waiting on it."""
         await self._responses.aclose()
 
     async def __aenter__(self) -> Self:
@@ -86,10 +92,19 @@ class DeviceWatch:
 
 
 class Devices:
-    """The device documents in the client's namespace, which must not evict.
+    """Reads and updates device documents. Available as `client.devices`.
 
-    A patch is a dict: inner dicts are merged, None deletes, and all else replaces. Errors are those of
-    `Client`; `InvalidError.field` is a path such as "desired/net/mtu".
+    ```python
+    await client.devices.update("sensor-7", {"interval_s": 30})
+    device = await client.devices.get("sensor-7")
+    print(device.desired, device.reported, device.delta)
+    ```
+
+    A document has three sections: `desired`, `reported` and `labels`. You change a section with a patch,
+    which is a dict. Nested dicts are merged, None deletes a field, and any other value replaces it.
+
+    The client's namespace must not evict keys. The methods raise the same errors as `Client`, and
+    `InvalidError.field` is a path such as `"desired/net/mtu"`.
     """
 
     def __init__(self, client: _Client, service: Service) -> None:
@@ -109,21 +124,30 @@ class Devices:
         row_version: int | None = None,
         timeout_s: float | None = None,
     ) -> Updated:
-        """Patches the given sections, all or none, and returns what has changed. Creates a missing document.
+        """Atomically patches sections of a device's document, and creates the document if necessary.
 
         Args:
-            device: its name.
-            desired: a patch. A field that keeps its value is sent again if the device reports another.
-            reported: a patch.
-            labels: a patch.
-            replace: True deletes the other fields of these sections. A list such as ["desired/wifi"] does
-                that for these inner objects.
-            resend: the device gets all fields of `desired` again, whatever it reports.
-            if_revision: raises ConditionFailedError unless this is the highest revision of these sections.
-            if_version: the same for the document's version; 0: there must be no document.
-            row_version: `desired` is this version of a database row. It replaces the whole section, unless
-                the document has a newer version. Give {} for a deleted row. Needs feature level 7.
-            timeout_s: for the call.
+            device: The device's name.
+            desired: A patch for the desired settings. A field whose value does not change is sent again if
+                the device reports a different value.
+            reported: A patch for the reported state.
+            labels: A patch for the labels.
+            replace: If True, replace the given sections instead of merging into them. A list of paths, such
+                as `["desired/wifi"]`, replaces only those nested objects.
+            resend: Send all fields in `desired` to the device again, whatever it reports.
+            if_revision: Update only if this is the highest revision of the given sections.
+            if_version: Update only if the document has this version. Pass 0 if the document must not exist.
+            row_version: Declares that `desired` is this version of a database row. It replaces the whole
+                section unless the document has a newer row version. For a deleted row, pass `{}` as
+                `desired`. Requires feature level 7.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The revision of the given sections, with attributes that describe what changed.
+
+        Raises:
+            ConditionFailedError: `if_revision` or `if_version` did not match.
+            InvalidError: A patch is invalid, or the new settings would violate the namespace's schema.
         """
         paths = replace if isinstance(replace, list | tuple) else None
         request = pb.DevicesUpdateRequest(
@@ -152,15 +176,15 @@ class Devices:
         fetch: bool = False,
         timeout_s: float | None = None,
     ) -> Device | None:
-        """The document; None if there is none.
+        """Returns a device's document, or None if it has none.
 
         Args:
-            device: its name.
-            level: how fresh it must be; see `Level`. Default: LINEARIZABLE, whatever the client's level, or
-                BOUNDED if bound_ms is given.
-            bound_ms: the greatest age it may have, for BOUNDED reads: 1 to 3 600 000.
-            fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
-            timeout_s: for the call.
+            device: The device's name.
+            level: How fresh the document must be. Defaults to `LINEARIZABLE` regardless of the client's
+                level, or to `BOUNDED` if `bound_ms` is given.
+            bound_ms: How stale a `BOUNDED` read may be, from 1 to 3,600,000 milliseconds.
+            fetch: Set this if you pass the settings on to the device, so that rollouts count them as fetched.
+            timeout_s: Overrides the client's timeout.
         """
         found = await self._call(_get_request(device, level, bound_ms, fetch), timeout_s)
         return device_of(found.document, found.age_ms) if found.HasField("document") else None
@@ -174,7 +198,10 @@ class Devices:
         fetch: bool = False,
         timeout_s: float | None = None,
     ) -> Desired | None:
-        """Only the desired settings; None if there is no document. As `get`, but faster."""
+        """Returns only a device's desired settings, or None if it has no document.
+
+        It is faster than `get` and takes the same arguments.
+        """
         request = _get_request(device, level, bound_ms, fetch)
         request.view = pb.DevicesGetRequest.VIEW_DESIRED
         found = await self._call(request, timeout_s)
@@ -190,14 +217,27 @@ class Devices:
         sequence: int = 0,
         timeout_s: float | None = None,
     ) -> Changes:
-        """The call of a device: stores its report, and returns the desired fields changed since a point.
+        """Stores a device's report, and returns the desired fields that changed since its last sync.
 
-        `since` is `point` of the last changes that it has applied. With `replace`, the report is its whole
-        state. After BusyError, wait for its `retry_after_ms`. It is safe to retry after any error.
+        This is the call that a device makes. It is safe to retry after any error.
 
-        `sequence` orders reports: give the device's clock or a counter. A report with a lower one than a
-        report of the last 10 minutes is late, and raises ConditionFailedError, whose `revision` is the higher
-        one.
+        ```python
+        changes = await client.devices.sync("sensor-7", since=point, reported=settings)
+        settings, point = changes.applied_to(settings), changes.point
+        ```
+
+        Args:
+            device: The device's name.
+            since: The `point` of the last changes that the device applied. Omit it to get all settings.
+            reported: A patch for the reported state.
+            replace: Treat `reported` as the device's whole state instead of a patch.
+            sequence: A number that orders reports, such as the device's clock or a counter.
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            BusyError: The cluster is busy. Wait for the error's `retry_after_ms` before retrying.
+            ConditionFailedError: A report in the last 10 minutes had a higher `sequence`, which is given in
+                the error's `revision`.
         """
         request = pb.DevicesSyncRequest(
             device=text(device, "device"),
@@ -217,17 +257,36 @@ class Devices:
         *,
         section: Literal["desired", "reported", "labels"] = "desired",
     ) -> DeviceWatch:
-        """What was missed since a point, if anything, and then each change. It outlasts outages."""
+        """Returns an iterator over the changes to one section of a device's document.
+
+        It first yields anything that changed after `since`, then each new change, and resumes by itself after
+        an outage.
+
+        ```python
+        async with client.devices.watch("sensor-7") as watch:
+            async for changes in watch:
+                settings = changes.applied_to(settings)
+        ```
+
+        Args:
+            device: The device's name.
+            since: The `point` of the last changes that you applied. Omit it to begin with the whole section.
+            section: The section to watch.
+        """
         request = pb.DevicesWatchRequest(
             device=text(device, "device"), since=_point(since), section=text(section, "section")
         )
         return DeviceWatch(self._service.watch(self._completed(request)), self._check_usable)
 
     def watch_fleet(self, prefix: str = "", since: str | None = None) -> FleetWatch:
-        """Which fields of which devices change, from now or since its earlier `point`. It outlasts outages.
+        """Returns an iterator over the changes to many devices, which resumes by itself after an outage.
 
-        A device that is only heard has not changed. Fails with COMPACTED if the changes since the point are
-        no longer kept.
+        A device that makes contact without changing a field produces no change.
+
+        Args:
+            prefix: Watch the devices whose names have this prefix.
+            since: The `point` of an earlier fleet watch to resume from. By default the watch starts now. If
+                the changes after the point are no longer kept, the watch fails with reason `COMPACTED`.
         """
         request = pb.DevicesWatchFleetRequest(prefix=text(prefix, "prefix"), point=nodes_part(_point(since)))
         responses = Responses(self._service.watch_fleet(self._completed(request)), self._check_usable)
@@ -245,18 +304,27 @@ class Devices:
         on_doubt: Callable[[Doubt], object] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncIterator[Device]:
-        """The devices that meet all conditions. The shards examine every document with the prefix.
+        """Iterates over the devices that meet all the given conditions.
+
+        The shards examine every document under the prefix.
+
+        ```python
+        async for device in client.devices.list(where="reported/firmware < 1.2"):
+            print(device.name)
+        ```
 
         Args:
-            prefix: of their names.
-            labels: that they have.
-            where: one or more conditions such as "reported/firmware < 1.2".
-            differs: their delta is not empty, or they have an `unconfirmed` field.
-            silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
-            stamps: also fetch the revision and time of each field, as `get` does.
-            on_doubt: hears at the end of the devices for which a condition has no clear answer. Default:
-                they are logged as a warning; those without the field only if no device is found.
-            timeout_s: for each page.
+            prefix: Select devices whose names have this prefix.
+            labels: Select devices that have all these labels.
+            where: One or more conditions on fields.
+            differs: Select devices that have a non-empty `delta` or an `unconfirmed` field.
+            silent_for: Select devices that have not been heard from for this many seconds, or ever. A device
+                may appear up to 30 seconds late.
+            stamps: Also fetch the revision and time of each field, as `get` does.
+            on_doubt: Called at the end with a `Doubt` for each set of devices for which a condition has no
+                clear answer. By default doubts are logged as warnings, but missing fields only if no device
+                matched.
+            timeout_s: The timeout for each page. Defaults to the client's timeout.
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         if not (on_doubt is None or callable(on_doubt)):
@@ -288,10 +356,13 @@ class Devices:
         silent_for: float | timedelta = 0,
         timeout_s: float | None = None,
     ) -> Counts:
-        """How many devices `list` would give. The shards count them, so no document travels.
+        """Counts the devices that `list` would return, without transferring their documents.
 
-        by: a path such as "reported/firmware", or up to 4 of them: how many have each value. More than 1000
-        different ones raise InvalidError.
+        To count the devices with each value of a field, pass its path as `by`, such as `"reported/firmware"`,
+        or a list of up to 4 paths. The other arguments are the same as for `list`.
+
+        Raises:
+            InvalidError: `by` produces more than 1000 groups.
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
@@ -317,18 +388,26 @@ class Devices:
         if_version: int | None = None,
         timeout_s: float | None = None,
     ) -> bool:
-        """Removes the document, and its row of write-behind. False: there was no document.
+        """Deletes a device's document and its write-behind row, and returns whether the document existed.
 
-        Without a condition, a device that is not cached loses its settings and its row too.
+        Without a condition, the device loses its settings and its row even if it is not cached.
 
-        if_revision: that of `desired`. if_version: that of the document.
+        Args:
+            device: The device's name.
+            if_revision: Delete only if the `desired` section has this revision.
+            if_version: Delete only if the document has this version.
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            ConditionFailedError: The document exists, but the condition did not hold.
         """
         request = pb.DevicesDeleteRequest(
             device=text(device, "device"), if_revision=_revision(if_revision), if_version=_version(if_version)
         )
         limit_s, began = self._client._timeout(timeout_s), system.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:
-            request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor
+            # A delayed attempt must not delete a newer document with the same name.
+            request.created_ms = found.created_ms
         elif if_revision is None and if_version is None:
             request.uncached, request.created_ms = True, 1  # with this time, an older node deletes nothing
         else:
@@ -337,7 +416,7 @@ class Devices:
         return found is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
-        """The JSON Schema of the namespace, if it has one."""
+        """Returns the namespace's JSON Schema for desired settings, or None if it has none."""
         found = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
         return json.loads(found.schema) if found.schema else None
 
@@ -346,7 +425,7 @@ class Devices:
         await self._call(pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
 
     def _check_usable(self) -> None:
-        """A watch holds this method, which keeps the client alive."""
+        """Raises if the client is unusable. Watches hold this bound method, which keeps the client alive."""
         self._client._home.check()
 
     async def _pages(self, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
@@ -390,13 +469,13 @@ def _make_row(request: pb.DevicesUpdateRequest, version: int) -> None:
 
 
 def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
-    """For a selection without `where`. Nodes of earlier releases have neither Find nor Count."""
+    """Builds a List request for a selection without `where`. Older nodes have neither Find nor Count."""
     fields: Any = {field.name: value for field, value in chosen.ListFields()}
     return pb.DevicesListRequest(**fields, limit=listing.PAGE_MAX)
 
 
 def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:
-    """For a selection that has found no device. It cannot be refused, because a name may have a *."""
+    """Warns if a selection that matched nothing contains a `*`, which is legal in names but no wildcard."""
     for given in (chosen.prefix, *chosen.labels.values()):
         if "*" in given:
             log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
@@ -440,7 +519,7 @@ class BlockingFleetWatch(WatchAdapter[FleetChange]):
 
     @property
     def point(self) -> str:
-        """As `FleetWatch.point`."""
+        """The position after the last change read. Pass it as `since` to a later watch to resume there."""
         try:
             return str(self._call(lambda: self._inner.point))
         except ClientUnusableError:  # its loop has ended

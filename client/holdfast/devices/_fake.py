@@ -1,4 +1,4 @@
-"""The devices of `holdfast.testing`: the code of the nodes, over the fake's keys."""
+"""The device service of `holdfast.testing`, which runs the nodes' own code on the fake's keys."""
 
 from __future__ import annotations
 

@@ -16,14 +16,14 @@ from holdfast.v1 import devices_pb2 as pb
 
 
 class Responses:
-    """A cancelled wait loses nothing, while it would end the generator itself."""
+    """Reads a watch's responses in a separate task, so that a cancelled wait does not end the generator."""
 
     def __init__(self, responses: AsyncGenerator[Any], check: Callable[[], None]) -> None:
         self._responses, self._check = responses, check
         self._next: asyncio.Future[Any] | None = None
 
     async def next(self) -> Any:
-        """Raises StopAsyncIteration after `aclose`."""
+        """Returns the next response. Raises StopAsyncIteration after `aclose`."""
         self._check()
         if self._next is None:
             self._next = asyncio.ensure_future(anext(self._responses))
@@ -36,7 +36,7 @@ class Responses:
         return waited.result()
 
     async def aclose(self) -> None:
-        """Ends the watch, also for a task that waits for it."""
+        """Closes the watch and wakes any task that is waiting on it."""
         waited, self._next = self._next, None
         if waited is not None:
             waited.cancel()
@@ -55,12 +55,16 @@ def _mark(change: pb.FleetChange) -> str:
 
 
 def nodes_part(since: str) -> str:
-    """The part of `FleetWatch.point` that nodes know."""
+    """Returns the part of a `FleetWatch.point` that came from a node."""
     return since.partition(".")[0]
 
 
 class FleetWatch:
-    """An async iterator over `FleetChange`. Use it in `async with`, which waits until it is in place."""
+    """An async iterator over `FleetChange` items, returned by `Devices.watch_fleet`.
+
+    Use it in `async with`, which waits until the watch has started, or raises `DeadlineError` after the
+    client's timeout.
+    """
 
     def __init__(self, responses: Responses, since: str, timeout_s: float) -> None:
         self._responses, self._timeout_s = responses, timeout_s
@@ -73,7 +77,7 @@ class FleetWatch:
 
     @property
     def point(self) -> str:
-        """For `since`: a watch from it continues with the first change that this one has not returned.
+        """The position after the last change read. Pass it as `since` to a later watch to resume there.
 
         It also advances while the iterator waits, so store it now and then even if nothing changes.
         """
@@ -107,7 +111,7 @@ class FleetWatch:
         return fleet_change_of(change)
 
     async def aclose(self) -> None:
-        """Ends the watch, also for a task that waits for it."""
+        """Closes the watch and wakes any task that is waiting on it."""
         self._changes.clear()
         await self._responses.aclose()
 

@@ -1,10 +1,11 @@
-"""Sends the calls for devices to a cluster.
+"""Sends device calls to a cluster.
 
-Get, update and delete are operations of the session's streams. The other calls go to holdfast.v1.Devices,
-first at the leader of the device's shard, which need not forward. So do those three at an older node, and for
-a caller that may not see the shard map, such as a device.
+Get, update and delete travel as operations on the session's streams. The other calls go to
+`holdfast.v1.Devices`, trying the leader of the device's shard first to avoid forwarding. Get, update and
+delete also use that service if the node is older, or if the caller, such as a device, may not see the shard
+map.
 
-Whatever an answer shows is added to what the session has seen: by its token, or else as a claim.
+Every response is recorded in what the session has seen, through its token or else as a claim.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ log = logging.getLogger("holdfast.devices")
 
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
-"""A watch that is refused tries once more: a new API token or another node may be accepted."""
+"""The attempts that a refused watch makes. The second may succeed with a new API token or another node."""
 _FIELDS: Final[dict[type, str]] = {
     pb.DevicesGetRequest: "get_device",
     pb.DevicesUpdateRequest: "update_device",
@@ -50,7 +51,7 @@ _FIELDS: Final[dict[type, str]] = {
 
 
 def _fits_stream(request: Any) -> bool:
-    """Whether a session may send this request of the service Devices as an operation."""
+    """Returns whether this Devices request can be sent as a stream operation."""
     if isinstance(request, pb.DevicesUpdateRequest):
         return bool(request.request_id) and not request.with_documents
     if isinstance(request, pb.DevicesDeleteRequest):
@@ -84,16 +85,19 @@ class RemoteDevices:
         self._session = session
 
     def _leader(self, request: Any) -> int:
-        """Answers name no leader, so it is taken from the map, which a busy client renews now and then."""
+        """Returns the leader of the device's shard according to the map, or 0 if the shard is unknown.
+
+        Responses do not name the leader, so a small share of calls refreshes the map.
+        """
         if random.random() < MAP_SHARE:
             self._session.refresh_map()
         shard = self._session.map.locate(request.namespace, getattr(request, "device", "").encode())
         return (shard.leader or shard.replicas[0].node) if shard else 0
 
     async def _check_level(self, field: str, timeout_s: float) -> None:
-        """A node of an earlier release would ignore the field, and do something else than was asked."""
+        """Raises unless the cluster supports `field`, which an older node would silently ignore."""
         await self._session.wait_for_cluster(timeout_s)
-        if not self._session.has_queues:  # they came with the same feature level
+        if not self._session.has_queues:  # these fields have the same feature level as change queues
             raise unfinished_upgrade(field)
 
     async def call(self, request: Any, timeout_s: float) -> Any:
@@ -228,7 +232,10 @@ class RemoteDevices:
                 yield response
 
     def _next_address(self, request: Any, tried: set[str]) -> str:
-        """For a watch. Its pauses grow to seconds, so none is spent on a node that is out of reach."""
+        """Chooses the next node for a watch.
+
+        It avoids unreachable nodes, because retries wait for seconds.
+        """
         known = unary.addresses(self._session, self._leader(request))
         reachable = unary.within_reach(self._session)
         known = [address for address in known if address in reachable] or known
@@ -237,7 +244,7 @@ class RemoteDevices:
         return next(address for address in known if address not in tried)
 
     async def _follow(self, request: Any, name: str) -> AsyncGenerator[Any]:
-        """The responses of one call after the other. The caller keeps the point in the request up to date."""
+        """Yields a watch's responses, reconnecting as needed. The caller updates the request's point."""
         rpc = rpc_of(request)
         session, tried = self._session, set[str]()
         attempts: retry.Attempts | None = None  # since the last response
@@ -262,7 +269,7 @@ class RemoteDevices:
             except HoldfastError as unreached:
                 failure = unreached
             session.check_usable()
-            if is_new and failure.field == "limits.watches":  # its place may never become free
+            if is_new and failure.field == "limits.watches":  # a watch slot may never become free
                 raise failure
             attempts = attempts or retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=False)
             decision = attempts.failed(failure, now=0.0, jitter=random.random())

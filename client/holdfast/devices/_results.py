@@ -1,4 +1,4 @@
-"""What the calls for devices return."""
+"""The result types of `client.devices`."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from holdfast._shared.protocol.argument_types import wrong_type
 
 
 class Section(dict[str, Any]):
-    """The values of a section. Changing this dict changes nothing in the cluster.
+    """One section of a device's document, as a dict. Changing it does not affect the cluster.
 
     Attributes:
-        revision: of its last change, for `if_revision`; 0: there was none.
-        point: for `since`.
-        stamps: revision and time of each field, by JSON Pointer such as "/net/mtu". A list has them if asked.
+        revision: The revision of the section's last change, or 0 if it has never changed. Use it as
+            `if_revision`.
+        point: Pass this as `since` to receive only later changes.
+        stamps: The revision and time of each field, keyed by a JSON Pointer such as `"/net/mtu"`.
+            `Devices.list` fills them in only with `stamps=True`.
     """
 
     revision: int
@@ -28,11 +30,15 @@ class Section(dict[str, Any]):
 
 
 class Desired(dict[str, Any]):
-    """The desired settings of a device. Changing this dict changes nothing in the cluster.
+    """The desired settings of a device, as a dict. Changing it does not affect the cluster.
 
     Attributes:
-        revision, point: as in `Section`.
-        version, row_version, age_ms: as in `Device`.
+        revision: The revision of the last change to the settings, or 0 if there was none. Use it as
+            `if_revision`.
+        point: Pass this as `since` to receive only later changes.
+        version: The document's version. Use it as `if_version`.
+        row_version: The highest `row_version` of any update, or None if no update had one.
+        age_ms: How stale the settings may be if they came from a mirror, or 0 if they came from the primary.
     """
 
     revision: int
@@ -43,7 +49,7 @@ class Desired(dict[str, Any]):
 
 
 class _Aged:
-    """Age and version are no fields, because programs may store or compare the fields that there are."""
+    """Adds `age_ms` and `version` without making them dataclass fields, which programs store and compare."""
 
     age_ms: int = 0
     version: int = 0
@@ -57,15 +63,15 @@ class _Aged:
 
 @dataclass(frozen=True)
 class Connection:
-    """What an MQTT bridge knows of a device. Times are ms since 1970.
+    """A device's connection as seen by an MQTT bridge. Times are Unix times in milliseconds.
 
     Attributes:
-        state: "connected", "disconnected" or "unknown". It is known only if the bridge that runs now has seen
-            the device come or go in its broker's log.
-        since_ms: when that state began. None: it is unknown.
-        rejected: no request was accepted after `rejection`.
-        rejection: why a request was last rejected. It may quote the device. None: none was.
-        rejection_ms: when that was.
+        state: One of "connected", "disconnected" and "unknown". The state is known only if the running bridge
+            has seen the device connect or disconnect in its broker's log.
+        since_ms: When the state began, or None if that is unknown.
+        rejected: Whether a request was rejected and none has been accepted since.
+        rejection: The reason for the last rejection, or None if there was none. It may quote the device.
+        rejection_ms: When the last rejection happened.
     """
 
     state: str = "unknown"
@@ -76,28 +82,37 @@ class Connection:
 
 
 class _FromRow(_Aged):
-    """Keeps `row_version` out of the fields too."""
+    """Adds `row_version` without making it a dataclass field."""
 
     row_version: int | None = None
 
 
 @dataclass(frozen=True)
 class Device(_FromRow):
-    """A device's document. Times are ms since 1970.
+    """A device's document. Times are Unix times in milliseconds.
 
     Attributes:
-        labels: empty if the caller is the device itself.
-        delta: the desired fields that are not reported with the same value.
-        heard_ms: its last sync or report, up to 30 s early. None: never.
-        version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
-        row_version: the highest that an update has given. None: no update has given one.
-        age_ms: from a mirror: how old the document may be. 0: it is from the primary.
-        unfetched: a rollout waits for the device to fetch its settings.
-        unconfirmed: JSON Pointers of fields that are not in sync after a rollout, though `delta` lacks them.
-        connection: what an MQTT bridge knows of it. Not in a `get` with `fetch`, or by the device itself.
+        name: The device's name.
+        desired: The settings that the device should have.
+        reported: The state that the device has reported.
+        labels: The device's labels. They are empty if the caller is the device itself.
+        delta: The desired fields that the device has not reported with the same value.
+        created_ms: When the document was created.
+        heard_ms: When the device last synced or reported, or None if it never has. The time may be up to 30
+            seconds too early.
+        version (int): The document's version, for use as `if_version`. It increases by 1 with each change,
+            and jumps after a restore or a copy.
+        row_version (int | None): The highest `row_version` of any update, or None if no update had one.
+        age_ms (int): How stale the document may be if it came from a mirror, or 0 if it came from the
+            primary.
+        unfetched (bool): Whether a rollout is waiting for the device to fetch its settings.
+        unconfirmed (tuple[str, ...]): The JSON Pointers of fields that are not in `delta` but do not yet
+            count as in sync after a rollout.
+        connection (Connection): The device's MQTT connection. It is not filled in for a `get` with `fetch`,
+            or if the caller is the device itself.
     """
 
-    unfetched = False  # no field, as the age
+    unfetched = False  # like `age_ms`, these three are not dataclass fields
     unconfirmed = tuple[str, ...]()
     connection = Connection()
     name: str
@@ -111,15 +126,16 @@ class Device(_FromRow):
 
 @dataclass(frozen=True)
 class Changes(_Aged):
-    """What a device has missed. False if that is nothing.
+    """The changes to a section since a given point. It is falsy if there are none.
 
     Attributes:
-        patch: the fields that were set, and None for those that were deleted.
-        point: the next `since`. Store it together with the settings.
-        full: `patch` is the whole section, and all other settings are gone.
-        missing: in a watch: there is no document. Keep the settings unless `full` is set too.
-        version: of the document; 0 if nothing was missed.
-        age_ms: from a mirror: how old the changes may be. 0: they are from the primary.
+        patch: The fields that were set, with None for deleted fields.
+        point: Pass this as `since` to receive only later changes. Store it together with the settings.
+        full: Whether `patch` is the whole section, so that all other settings must be dropped.
+        missing: In a watch, whether the document does not exist. Keep the settings unless `full` is also set.
+        version (int): The document's version, or 0 if nothing changed.
+        age_ms (int): How stale the changes may be if they came from a mirror, or 0 if they came from the
+            primary.
     """
 
     patch: dict[str, Any]
@@ -128,7 +144,7 @@ class Changes(_Aged):
     missing: bool = False
 
     def applied_to(self, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """The settings after these changes, as a new dict."""
+        """Returns a copy of `settings` with these changes applied."""
         if not isinstance(settings, Mapping):
             raise wrong_type("settings", "a dict", settings)
         return copy.deepcopy(patches.merged({} if self.full else settings, self.patch))
@@ -138,16 +154,16 @@ class Changes(_Aged):
 
 
 class Updated(int):
-    """What an update has done. As a number, it is the revision of the given sections.
+    """The result of `Devices.update`. As an `int`, it is the revision of the given sections.
 
     Attributes:
-        version: of the document afterwards.
-        created: there was no document.
-        changed: by section, a patch of the fields that got another value or were deleted. Sections without
-            a change are left out. None: not known, because the answer to the first attempt was lost, or the
-            node is of an earlier release.
-        resent: the desired fields that kept their value and are sent again.
-        superseded: the document has a newer `row_version` than the update, and keeps its settings.
+        version: The document's version after the update.
+        created: Whether the update created the document.
+        changed: For each section that changed, a patch of the changed and deleted fields. It is None if the
+            response to the first attempt was lost or the node runs an earlier release.
+        resent: The desired fields that kept their value but will be sent to the device again.
+        superseded: Whether the document kept its settings because it has a newer `row_version` than the
+            update.
     """
 
     version: int
@@ -212,14 +228,23 @@ def _section(message: Any) -> Section:
 
 @dataclass(frozen=True)
 class Doubt:
-    """Devices for which a condition has no clear answer. `str` gives it as a sentence.
+    """A set of devices for which a condition has no clear answer. `str()` describes it in a sentence.
+
+    There are four kinds:
+
+    - `"missing"`: The devices lack the field, so they do not match.
+    - `"incomparable"`: The values cannot be compared, so the devices do not match.
+    - `"ambiguous"`: Comparing as numbers and as versions gives different answers, as in `"1.10" < 1.2`.
+      Stored strings were compared as versions, and stored numbers as numbers.
+    - `"similar"`: The values nearly match but count as different, such as `"v1.2.0"` for `=1.2` or `"ECO"`
+      for `=eco`.
 
     Attributes:
-        about: the condition, or the path of `by`.
-        kind: "missing" and "incomparable" ones do not match. For "ambiguous" ones, numbers and versions give
-            different answers, as for "1.10" < 1.2: a stored text was taken as a version, a number as such.
-            "similar" ones count as different, as "v1.2.0" for =1.2, or "ECO" for =eco.
-        device, value: one of them.
+        about: The condition, or the path given in `by`.
+        kind: One of the four kinds above.
+        count: The number of affected devices.
+        device: The name of one affected device.
+        value: That device's value.
     """
 
     about: str
@@ -242,12 +267,14 @@ class Doubt:
 
 @dataclass(frozen=True)
 class Counts:
-    """How many devices meet the conditions.
+    """The result of `Devices.count`. It is falsy if no device matched.
 
     Attributes:
-        groups: pairs of a value and its count, the largest count first. None means a missing field. If
-            `by` is a list, each value is a tuple.
-        age_ms: from a mirror: how old the documents may be. 0: they are from the primary.
+        total: The number of matching devices.
+        groups: The `(value, count)` pairs for `by`, largest count first. The value is None for a missing
+            field, and a tuple if `by` is a list.
+        doubts: The cases in which a condition had no clear answer.
+        age_ms: How stale the documents may be if they came from a mirror, or 0 if they came from the primary.
     """
 
     total: int
@@ -261,12 +288,16 @@ class Counts:
 
 @dataclass(frozen=True)
 class FleetChange:
-    """One change of a device's document.
+    """One change to a device's document, yielded by `Devices.watch_fleet`.
 
     Attributes:
-        desired, reported, labels: patches with the fields that got another value; None for deleted ones.
-        created: the patches are the whole sections.
-        revision: rises with each write of the document.
+        device: The device's name.
+        desired: The desired fields that changed, with None for deleted fields.
+        reported: The reported fields that changed, in the same form.
+        labels: The labels that changed, in the same form.
+        created: Whether the document was created. If so, the patches contain the whole sections.
+        deleted: Whether the document was deleted.
+        revision: A number that increases with each write to the document.
     """
 
     device: str

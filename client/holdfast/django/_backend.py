@@ -62,10 +62,10 @@ _SPECIAL: Final = (SESSION, THROTTLE)
 
 
 class Alias:
-    """What the backend objects of an alias share. Django makes one for each thread and async context.
+    """The state shared by the backend objects of a cache alias.
 
-    Sessions have a prefix of their own. So the near cache does not follow them, and they stay when a long
-    outage drops all values.
+    Django creates a backend object for each thread and async context. Sessions have their own prefix, so the
+    near cache does not cover them, and they survive when a long outage drops all other values.
     """
 
     def __init__(self, options: Options, key_prefix: str) -> None:
@@ -89,7 +89,7 @@ class Alias:
         return self.copies if key.startswith(COPY) else self.sessions
 
     def caller(self, *, blocks: bool) -> Caller:
-        """That of this process: for its threads (blocks), or for its tasks."""
+        """Returns this process's caller for threads if `blocks` is set, or else for tasks."""
         found = self._callers.get((fork_guard.count(), blocks))
         if found is None:
             found = caller_of(self.client, blocks=blocks)
@@ -103,7 +103,7 @@ _known: dict[tuple[Options, str], Alias] = {}
 
 
 def alias_of(options: Options, key_prefix: str) -> Alias:
-    """Raises ImproperlyConfigured."""
+    """Returns the shared `Alias` for these settings. Raises ImproperlyConfigured if they are invalid."""
     try:
         known = (options, key_prefix)
         return _known.get(known) or _known.setdefault(known, Alias(options, key_prefix))
@@ -117,7 +117,7 @@ def _both(
     Callable[Concatenate[HoldfastCache, P], T],
     Callable[Concatenate[HoldfastCache, P], Coroutine[Any, Any, T]],
 ]:
-    """The plain and the async form of a method."""
+    """Builds the blocking and the async form of a method."""
 
     @wraps(method)
     def plain(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -134,9 +134,18 @@ def _both(
 
 
 class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
-    """A cache in a Holdfast cluster. See docs/guide/django.md. Raises ImproperlyConfigured.
+    """A Django cache backend that stores its values in a Holdfast cluster.
 
-    `close` keeps the connection: Django calls it after each request.
+    ```python
+    CACHES = {"default": {"BACKEND": "holdfast.django.HoldfastCache", "LOCATION": "10.0.0.1:7400"}}
+    ```
+
+    It implements Django's cache API, and the django-redis extensions `ttl`, `persist`, `expire`, `keys`,
+    `iter_keys`, `delete_pattern` and `lock`. `close` keeps the connection open, because Django calls it after
+    every request. See docs/guide/django.md for the options.
+
+    Raises:
+        ImproperlyConfigured: The settings in `CACHES` are invalid.
     """
 
     def __init__(self, location: str | Iterable[str] | None, params: Mapping[str, Any]) -> None:
@@ -148,7 +157,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     @property
     def _alias(self) -> Alias:
-        """A lazy KEY_PREFIX may differ between requests, so it is evaluated for each call."""
+        """The alias for this call. A lazy KEY_PREFIX may differ between requests, so it is evaluated anew."""
         if type(self.key_prefix) is str:
             return self._first_alias
         return alias_of(self._options, str(self.key_prefix))
@@ -157,18 +166,18 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return await self._making_keys(caller, [], lambda: self._alias)
 
     async def _task_caller(self) -> Caller:
-        """Each prefix has its own client if the near cache is on."""
+        """Returns the caller for async methods. With a near cache, each prefix has its own client."""
         is_lazy = type(self.key_prefix) is not str
         alias = await in_django_thread(lambda: self._alias) if is_lazy else self._alias
         return alias.caller(blocks=False)
 
     @property
     def client(self) -> BlockingClient:
-        """The client of this cache, for `@cached` and the like. Usable at import, and after a fork."""
+        """The underlying client, for patterns such as `@cached`. It works at import time and after a fork."""
         return self._alias.client
 
     def validate_key(self, key: str) -> None:
-        """Django's check is slow, and has nothing to say about most keys."""
+        """Warns about keys that memcached would reject, skipping Django's slow check for ordinary keys."""
         if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
             super().validate_key(key)
 
@@ -179,7 +188,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return operations, name if len(name) <= KEY_MAX else shortened(name)
 
     def _has_custom_keys(self) -> bool:
-        """Whether the application's code takes part in making keys. It may then read the request's tenant."""
+        """Returns whether application code helps to build keys, and so might read the request's tenant."""
         return not (
             self.key_func is default_key_func
             and type(self).make_key is BaseCache.make_key
@@ -214,6 +223,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # ---- reading ----
 
     def get(self, key: Any, default: Any = None, version: Version = None) -> Any:
+        """Returns the cached value, or `default` if the key is missing or the cluster is unavailable."""
         caller, (operations, name) = self._alias.caller(blocks=True), self._place(key, version)
         bound_ms = bound_here(operations.store.bound_ms)
         # A hit in the near cache takes less time than a coroutine does.
@@ -223,6 +233,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._noted(operations, name, finished(operations.get(caller, name, default)))
 
     async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
+        """Returns the cached value or `default`. This is the async form of `get`."""
         caller = await self._task_caller()
         operations, name = await self._locate(caller, key, version)
         return self._noted(operations, name, await operations.get(caller, name, default))
@@ -233,10 +244,12 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return value
 
     async def _has_key(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        """Returns whether the key has a cached value."""
         operations, name = await self._locate(caller, key, version)
         return await operations.get(caller, name) is not MISSING
 
     async def _get_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> dict[Any, Any]:
+        """Returns a dict of the given keys that have a cached value."""
         found: dict[Any, Any] = {}
         for operations, names in (await self._locate_all(caller, keys, version)).items():
             values = await operations.get_many(caller, names)
@@ -246,6 +259,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _get_or_set(
         self, caller: Caller, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> Any:
+        """Returns the cached value, or on a miss caches and returns `default`, which may be a callable."""
         (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
         if callable(default):
             if switch.is_off():
@@ -277,7 +291,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         *,
         nx: bool = False,
     ) -> bool:
-        """Returns whether the value was stored. nx: as `add`."""
+        """Stores a value and returns whether it was stored. With `nx`, it behaves like `add`."""
         (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
         if nx:
             return await operations.add(caller, name, value, ttl_ms)
@@ -289,6 +303,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _set_many(
         self, caller: Caller, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> list[Any]:
+        """Stores many values, and returns the keys that could not be stored."""
         failed = []
         for operations, names in (await self._locate_all(caller, data, version)).items():
             values = {name: data[key] for name, key in names.items()}
@@ -298,11 +313,13 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _add(
         self, caller: Caller, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> bool:
+        """Stores a value only if the key has none, and returns whether it was stored."""
         return await self._set(caller, key, value, timeout, version, nx=True)
 
     async def _touch(
         self, caller: Caller, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
     ) -> bool:
+        """Sets a new timeout for a key, and returns whether that succeeded."""
         operations, name = await self._locate(caller, key, version)
         return await operations.touch(caller, name, self._ttl_ms(timeout))
 
@@ -315,7 +332,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         *,
         ignore_key_check: bool = False,
     ) -> Any:
-        """ignore_key_check: a missing key counts as 0, and never expires."""
+        """Atomically adds `delta` to a value, and returns the result.
+
+        Raises ValueError if the key is missing or the cluster is unavailable. With `ignore_key_check`, a
+        missing key starts at 0 and never expires.
+        """
         operations, name = await self._locate(caller, key, version)
         value = await operations.incr(caller, name, delta)
         if value is MISSING and ignore_key_check:
@@ -326,7 +347,10 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return value
 
     async def _incr_version(self, caller: Caller, key: Any, delta: int = 1, version: Version = None) -> int:
-        """Keeps the timeout, as django-redis does."""
+        """Moves a value to a new version and returns that version.
+
+        Like django-redis, it keeps the timeout.
+        """
         old: int = self.version if version is None else version
         operations, name = await self._locate(caller, key, old)
         value, left_ms = await operations.get(caller, name), await operations.left_ms(caller, name)
@@ -346,15 +370,17 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # ---- deleting ----
 
     async def _delete(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        """Deletes a key and returns whether it existed."""
         operations, name = await self._locate(caller, key, version)
         return bool(await operations.delete(caller, [name]))
 
     async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> int:
-        """Returns how many existed, as django-redis does."""
+        """Deletes keys and returns how many existed, as django-redis does."""
         places = await self._locate_all(caller, keys, version)
         return sum([await operations.delete(caller, names) for operations, names in places.items()])
 
     async def _clear(self, caller: Caller) -> None:
+        """Deletes all values and sessions under this cache's KEY_PREFIX."""
         alias = await self._alias_for(caller)
         values, copies = alias.values, alias.copies
         try:
@@ -369,16 +395,17 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # ---- as in django-redis ----
 
     async def _ttl(self, caller: Caller, key: Any, version: Version = None) -> int | None:
-        """The seconds until the key expires. 0: it is missing. None: it never expires."""
+        """Returns the seconds until the key expires, 0 if it is missing, or None if it never expires."""
         operations, name = await self._locate(caller, key, version)
         left_ms = await operations.left_ms(caller, name)
         return None if left_ms is None else (left_ms + 500) // 1000
 
     async def _persist(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        """Removes a key's timeout, and returns whether a timeout was removed."""
         return await self._touch(caller, key, None, version)
 
     async def _keys(self, caller: Caller, search: str, version: Version = None) -> list[str]:
-        """The keys that match a pattern of Redis. During an outage there are none."""
+        """Returns the keys that match a Redis glob pattern, or an empty list during an outage."""
         found = []
         head, searches = await self._searches(caller, search, version)
         for operations, start, matches in searches:
@@ -390,7 +417,10 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _delete_pattern(
         self, caller: Caller, pattern: str, version: Version = None, *, itersize: int | None = None
     ) -> int:
-        """Returns how many keys it has deleted. During an outage, all that begin as the pattern does go."""
+        """Deletes the keys that match a Redis glob pattern, and returns how many it deleted.
+
+        During an outage, it invalidates every key that starts with the pattern's literal prefix.
+        """
         del itersize
         count = 0
         _, searches = await self._searches(caller, pattern, version)
@@ -400,7 +430,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
                 operations.protections.deleted_range(caller, start, matches)
                 await operations.delete(caller, names)
                 count += sum(names.values())
-            elif operations is searches[0][0]:  # but no sessions that the pattern does not name
+            elif operations is searches[0][0]:  # spare sessions unless the pattern names them
                 await operations.delete_range(caller, start)
         return count
 
@@ -436,6 +466,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     delete_pattern, adelete_pattern = _both(_delete_pattern)
 
     def iter_keys(self, search: str, itersize: int | None = None, version: Version = None) -> Iterator[str]:
+        """Iterates over the keys that match a Redis glob pattern. `itersize` is ignored."""
         del itersize
         return iter(self.keys(search, version))
 
@@ -450,9 +481,22 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         *,
         thread_local: bool = True,
     ) -> Lock:
-        """A lock as that of redis-py. Without `timeout` it is renewed while its process lives.
+        """Returns a distributed lock with the interface of redis-py's lock.
 
-        `sleep` is unused: waiters try again after 4 ms at first, and after 0.2 s at most.
+        ```python
+        with cache.lock("nightly-report"):
+            build_report()
+        ```
+
+        Args:
+            key: The name of the lock.
+            version: The key's version, as in other cache methods.
+            timeout: The seconds after which the lock expires. By default it is renewed while its process
+                lives.
+            sleep: Ignored. Waiters retry after 4 ms at first, and back off to at most 0.2 seconds.
+            blocking: Whether to wait if the lock is held.
+            blocking_timeout: How many seconds to wait. By default there is no limit.
+            thread_local: Whether only the thread that acquired the lock can release it.
         """
         del sleep
         options = self._options

@@ -1,4 +1,4 @@
-"""With FOLLOW_TRANSACTIONS on: what a transaction has changed. Only its caller sees it before the commit."""
+"""Buffers a transaction's cache changes when FOLLOW_TRANSACTIONS is on. Others see them after the commit."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._transactions import django_db, records
 from holdfast.patterns._transactions.records import INVALIDATIONS_MAX, Invalidation, Transaction
 
-HELD_BYTES_MAX: Final = 64 << 20  # of one transaction; further values are deleted instead of set
+HELD_BYTES_MAX: Final = 64 << 20  # per transaction; further values are deleted instead of set
 
 
 class Change(NamedTuple):
-    """A value that a transaction holds back, or without `data` a delete.
+    """A value that a transaction has buffered, or a delete if `data` is None.
 
     Attributes:
-        mark: at the commit it is stored if the key still has this revision. 0: the key is deleted then.
-            None: nothing happens then.
-        at_ms: when it was made. A rollback to a savepoint after that may have undone its row.
+        mark: The revision that the key must still have for the commit to store the value. If it is 0, the
+            commit deletes the key, and if it is None, the commit does nothing.
+        at_ms: When the change was made. A later rollback to a savepoint may have undone its row.
     """
 
     data: bytes | None
@@ -35,7 +35,7 @@ class Change(NamedTuple):
 
     @property
     def left_ms(self) -> int | None:
-        """None: it never expires."""
+        """The remaining time to live, or None if the value never expires."""
         if self.ttl_ms is None:
             return None
         left_ms = math.ceil(self.at_ms + self.ttl_ms - elapsed_ms())
@@ -50,12 +50,13 @@ DELETED: Final = Change(None, 0)
 
 
 class Changes:
-    """Those of one transaction in one store.
+    """The changes that one transaction has made to one store.
 
     Attributes:
-        added: keys that it has taken with `add`. Their delete releases a lock, so it is not repeated.
-        ranges: prefixes that it has deleted.
-        refilled: keys that it has deleted and set again before its first write, so with the old row.
+        added: The keys acquired with `add`. Deleting one releases a lock, so that delete is not repeated.
+        ranges: The prefixes that the transaction has deleted.
+        refilled: The keys that were deleted and set again before the transaction's first database write, and
+            therefore hold the old row.
     """
 
     def __init__(self) -> None:
@@ -82,7 +83,10 @@ class Changes:
         self._bytes -= len(self.by_key.pop(key, DELETED).data or b"")
 
     async def commit(self, cluster: Cluster, store: Store, valid_after_ms: float) -> None:
-        """Runs on the client's event loop. Values from before that time are deleted instead of stored."""
+        """Applies the changes on the client's loop.
+
+        Values from before `valid_after_ms` are deleted instead.
+        """
         ranges, deleted, writes = tuple(self.ranges), self.refilled - self.by_key.keys(), []
         for key, change in self.by_key.items():
             if change.mark and change.at_ms > valid_after_ms and (data := change.current) is not None:
@@ -96,7 +100,7 @@ class Changes:
 
 
 def open_transactions() -> list[Transaction]:
-    """Those of the caller, the outermost first."""
+    """Returns the caller's open Django transactions, outermost first."""
     django_db.use_connections()
     return [each for each in records.used.get() if isinstance(each, Transaction) and each.is_open]
 
@@ -112,14 +116,14 @@ class Transactions:
         return [self._changes[each] for each in records.used.get() if each.is_open and each in self._changes]
 
     def find(self, key: bytes) -> Change | None:
-        """Called for every hit."""
+        """Returns the caller's buffered change to a key, if there is one. This runs on every cache hit."""
         for record in records.used.get():
             if record.invalidations and (changes := self._changes.get(record)) and key in changes.by_key:
                 return changes.by_key[key]
         return None
 
     def open(self, caller: Caller, *, only_written: bool = False) -> list[Changes]:
-        """One for each open transaction of the caller, the outermost first."""
+        """Returns the `Changes` of each of the caller's open transactions, outermost first."""
         if not self._follows:
             return []
         return [
@@ -129,7 +133,7 @@ class Transactions:
         ]
 
     def hold(self, changes: Changes, key: bytes, change: Change) -> None:
-        """Makes it the only change of the key."""
+        """Buffers a change, replacing any other buffered change to the same key."""
         for each in self.known():
             each.forget(key)
         changes.put(key, change)

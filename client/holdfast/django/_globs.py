@@ -1,4 +1,4 @@
-r"""The patterns of Redis. Unlike those of `fnmatch` they match bytes, negate with ^ and escape with \."""
+r"""Redis glob patterns. Unlike `fnmatch` patterns, they match bytes, negate with ^ and escape with \."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _TOKEN: Final = re.compile(
 
 
 def start_of(pattern: bytes) -> bytes:
-    """How everything that matches begins."""
+    """Returns the literal prefix that every match of the pattern starts with."""
     start = b""
     for token in _TOKEN.finditer(pattern):
         if token["plain"] is None:
@@ -22,7 +22,10 @@ def start_of(pattern: bytes) -> bytes:
 
 
 def expression_of(pattern: bytes) -> bytes:
-    """For `fullmatch` with DOTALL. It never goes back behind a star, so many stars take no longer."""
+    """Translates a pattern into a regular expression for `fullmatch` with DOTALL.
+
+    The expression never backtracks past a star, so patterns with many stars stay fast.
+    """
     parts = [b""]
     for token in _TOKEN.finditer(pattern):
         if token["star"]:

@@ -1,4 +1,4 @@
-"""`get_or_set` with a function: the loads of `Cached`, in the backend's stored form."""
+"""Implements `get_or_set` with a callable, using the loading logic of `Cached` and the backend's format."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from holdfast.types import Reading
 
 
 class Loaded(NamedTuple):
-    """The result of a function, and how it is stored. Without `data` it is too large."""
+    """A loaded value and its stored form. `data` is None if the value is too large to cache."""
 
     value: Any
     data: bytes | None
@@ -45,11 +45,14 @@ class Loaded(NamedTuple):
 
 
 class Load:
-    """The function of one call. For a task it may be async, and runs there, as in Django's own backends.
+    """Runs the callable of one `get_or_set` call.
+
+    In an async call, the callable may be async, and runs in the caller's task as in Django's own backends.
 
     Attributes:
-        result: None until it has run.
-        is_bound_to_caller: the function may depend on the request's tenant, which a refresh would not have.
+        result: The loaded value, or None until the callable has run.
+        is_bound_to_caller: Whether the callable may depend on the request's tenant, which a background
+            refresh would not have.
     """
 
     def __init__(
@@ -64,7 +67,10 @@ class Load:
 
     @property
     def loader(self) -> Loader:
-        """The function is also its argument, so that a session in it is found."""
+        """The `Loader` for this call.
+
+        The callable is its argument, so that captured sessions are detected.
+        """
         call = self._plain if self._in_thread else self._awaited
         loader = Loader(
             call, "call", self.codec, (self._function,), is_bound_to_caller=self.is_bound_to_caller
@@ -83,14 +89,14 @@ class Load:
         return self._loaded(value, dumps(value, self.key))
 
     async def _awaited(self, function: Callable[[], Any]) -> Loaded:
-        """Avoids the request's thread if it can, because that thread may be waiting for this load."""
+        """Loads and pickles the value, avoiding the request's thread, which may be waiting for this load."""
         value = await called(function)
         if is_plain_data(value):
             return await self._pickled_apart(value)
         return self._loaded(value, (await dumped(self._caller, {self.key: value}))[self.key])
 
     async def _refreshed(self, function: Callable[[], Any]) -> Loaded:
-        """A refresh outlives its request, so it cannot use the request's thread."""
+        """Loads and pickles the value for a refresh, which outlives the request and cannot use its thread."""
         return await self._pickled_apart(await called(function))
 
     async def _pickled_apart(self, value: Any) -> Loaded:
@@ -118,7 +124,7 @@ async def _result_of(pending: Awaitable[Any]) -> Any:
 
 
 async def has_tenant(caller: Caller) -> bool:
-    """Whether a database connection of the caller's request has chosen a tenant. True if that is unknown."""
+    """Returns True if a database connection of the request has selected a tenant, or if that is unknown."""
     if isinstance(caller, ThreadCaller):
         return django_db.has_tenant()
     return is_django_thread_blocked.get() or await in_django_thread(django_db.has_tenant)
@@ -150,7 +156,7 @@ class _Codec(Codec):
 
 
 class _Packer(Packer):
-    """Entries have no header, so that `get` and `incr` can use them."""
+    """Packs entries without a header, so that `get` and `incr` can use them."""
 
     def prepare(
         self, _wanted: Wanted, loaded: Loaded, _codec: Codec, _ttl: Any, _tags: Mapping[str, str]
@@ -163,13 +169,13 @@ class _Packer(Packer):
 
 class _Reader(Reader):
     def _is_due(self, key: bytes, reading: Reading, entry: Entry) -> bool:
-        """What `set` has stored is good until it expires, and so is what never does."""
+        """Returns whether a refresh is due. Values from `set` and values that never expire need none."""
         may_be_stale = entry.data.startswith(REFRESHED) and reading.ttl_ms > 0
         return may_be_stale and super()._is_due(key, reading, entry)
 
 
 class Loading:
-    """One for a store."""
+    """The read-through logic of one store."""
 
     def __init__(self, store: Store, options: Options) -> None:
         self.settings = settings = Settings(
@@ -191,14 +197,17 @@ class Loading:
         self._reader = _Reader(settings, counts, filler)
 
     async def fetch(self, caller: Caller, load: Load) -> Fetched[Any]:
-        """One caller of all processes runs the function, and a concurrent delete wins."""
+        """Returns the cached value or loads it.
+
+        One caller in all processes loads; a concurrent delete wins.
+        """
         while True:
             fetched = await self._reader.fetch(caller, Wanted(load.key), load.loader)
             if readable := await load.codec.unpickle(caller, fetched):
                 return readable
 
     async def hit(self, caller: Caller, load: Load) -> Fetched[Any] | None:
-        """Only reads, and starts a refresh that is due."""
+        """Returns the cached value without loading it, or None on a miss. Starts a refresh if one is due."""
         began_ms, settings = elapsed_ms(), self.settings
         readings = {
             Wanted(load.key): await caller.read(load.key, bound_here(settings.bound_ms), settings.limit_s)

@@ -33,11 +33,11 @@ RENEWED_MS: Final = 10_000  # without a `timeout`, a lock is free this long afte
 
 
 class LockError(PatternError, RedisLockError):
-    """The call does not fit the state of the lock."""
+    """The operation is not valid in the lock's current state."""
 
 
 class NotFreeError(LockTimeoutError, LockError):
-    """A `with` statement has not got the lock."""
+    """A `with` statement could not acquire the lock."""
 
 
 class NotOwnedError(LeaseLostError, LockError, RedisNotOwnedError):
@@ -45,7 +45,7 @@ class NotOwnedError(LeaseLostError, LockError, RedisNotOwnedError):
 
 
 class _HoldPerCall(Hold):
-    """A decorator that names its lock whenever it takes it."""
+    """A lock decorator that computes the lock's name on every acquisition."""
 
     def __init__(self, client: BlockingClient, make_permits: Callable[[], Permits], wait_s: float) -> None:
         super().__init__(client, Permits(b"", [], 0), wait_s, may_block=True)
@@ -65,7 +65,7 @@ class _HoldPerCall(Hold):
 
 
 class Lock:
-    """See `HoldfastCache.lock`. While it is held, it also has the attributes of its `Lease`.
+    """The lock returned by `HoldfastCache.lock`. While held, it also has the attributes of its `Lease`.
 
     `name` is a function if it depends on the application's code, and so perhaps on the request's tenant. The
     function is called right away, except on an event loop: there it is called at the lock's first use.
@@ -92,6 +92,7 @@ class Lock:
 
     @property
     def name(self) -> bytes:
+        """The lock's key in the cluster."""
         if callable(self._name):
             self._name = self._name()
         return self._name
@@ -108,7 +109,7 @@ class Lock:
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None
     ) -> bool:
-        """Whether it has got the lock. Raises HoldfastError during an outage."""
+        """Tries to acquire the lock, and returns whether it did. Raises HoldfastError during an outage."""
         del sleep
         try:
             self._take(self._wait_s(blocking, blocking_timeout), in_generator=False)
@@ -125,7 +126,7 @@ class Lock:
         self._local.block = block
 
     def release(self) -> None:
-        """Raises LockError unless it holds the lock."""
+        """Releases the lock. Raises LockError if the caller does not hold it."""
         self._leave(None)
 
     def _leave(self, problem: BaseException | None) -> None:
@@ -141,15 +142,19 @@ class Lock:
         return block.claim.lease if block else None
 
     def locked(self) -> bool:
-        """Whether anybody holds it."""
+        """Returns whether anyone holds the lock."""
         self._client.run(check_never_evicts)
         return bool(self._client.get(self.name))
 
     def owned(self) -> bool:
+        """Returns whether the caller holds the lock."""
         return (lease := self._lease()) is not None and lease.is_held
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
-        """Adds seconds to the time that is left, or replaces it. Raises LockError."""
+        """Adds seconds to the lock's remaining time, or with `replace_ttl` replaces that time.
+
+        Raises LockError if the lock is not held or has no `timeout`.
+        """
         if (lease := self._lease()) is None or not self.timeout:
             raise LockError(f"{self.name!r} is not extended: it must be acquired, and have a `timeout`")
         seconds = real(additional_time, "additional_time") + (0 if replace_ttl else max(0, lease._left_s()))
@@ -159,7 +164,7 @@ class Lock:
         return True
 
     def reacquire(self) -> bool:
-        """Starts its `timeout` again. Raises LockError."""
+        """Restarts the lock's `timeout`. Raises LockError if the lock is not held or has no `timeout`."""
         return self.extend(self.timeout or 0, replace_ttl=True)
 
     def __enter__(self) -> Self:

@@ -24,7 +24,7 @@ from holdfast.patterns._outages.shards import Patience
 
 
 class Operations:
-    """See the module docstring. One for each store; any number of threads may use it.
+    """The transaction-aware operations on one store. Any number of threads may use them.
 
     FOLLOW_TRANSACTIONS turns on `transactions` (True), `protections` (None) or neither (False).
     """
@@ -44,7 +44,7 @@ class Operations:
         return default if reading is None else await unpickled(caller, reading.value, default)
 
     async def get_many(self, caller: Caller, keys: Collection[bytes]) -> dict[bytes, Any]:
-        """With MISSING for those that have no value."""
+        """Returns the value of each key, with `MISSING` for keys that have none."""
         found = {key: change.current for key in keys if (change := self.transactions.find(key))}
         asked, store = [key for key in keys if key not in found], self.store
         for first in range(0, len(asked), AT_ONCE):
@@ -56,7 +56,7 @@ class Operations:
         return await all_unpickled(caller, found)
 
     async def left_ms(self, caller: Caller, key: bytes) -> int | None:
-        """0: the key is missing. None: it never expires."""
+        """Returns the key's remaining time to live, 0 if it is missing, or None if it never expires."""
         if change := self.transactions.find(key):
             return 0 if change.data is None else change.left_ms
         reading = await self.store.read(caller, key)
@@ -67,7 +67,7 @@ class Operations:
     async def scan(
         self, caller: Caller, prefix: bytes, matches: Matches, patience: Patience
     ) -> dict[bytes, bool] | None:
-        """See `Store.scan`."""
+        """Lists keys like `Store.scan`, including the buffered changes of the caller's transactions."""
         found = await caller.run(self.store.scan(caller.cluster, prefix, matches, patience))
         if found is not None:
             for changes in self.transactions.known():
@@ -78,7 +78,7 @@ class Operations:
     # ---- values ----
 
     async def set(self, caller: Caller, values: Mapping[bytes, Any], ttl_ms: int | None) -> list[bytes]:
-        """Returns the keys that were not stored. They have no old value either."""
+        """Stores values and returns the keys that failed. Those keys do not keep their old value either."""
         made = dict.fromkeys(values) if ttl_ms == 0 else await dumped(caller, values)
         stored = {key: data for key, data in made.items() if data is not None}
         dropped = [key for key in made if key not in stored]
@@ -131,12 +131,16 @@ class Operations:
         return value
 
     def _must_not_wait(self, key: bytes) -> bool:
-        """Another load may be this caller's own, or wait for a row that its transaction has locked."""
+        """Returns whether the caller must load the key itself instead of waiting for another load.
+
+        The other load might be the caller's own, or be waiting for a row that the caller's transaction has
+        locked.
+        """
         is_nested = any(key in keys for keys in enclosing_keys(self.store.prefix))
         return self._follows is False or is_nested or bool(self.protections.written())
 
     async def _load_and_add(self, caller: Caller, load: Load) -> Any:
-        """As Django's own backends do."""
+        """Runs the callable and stores its result with `add`, as Django's own backends do."""
         value, data, ttl_ms = await load.run()
         if data is not None and ttl_ms != 0:
             add = self.store.add(caller.cluster, load.key, data, ttl_ms, is_of_read=True)
@@ -148,7 +152,7 @@ class Operations:
         return await unpickled(caller, data_of(await caller.read(load.key, None, self.store.limit_s)), value)
 
     async def _winner(self, caller: Caller, load: Load, value: Any) -> Any:
-        """What the cache has after a load: another caller may have stored a value meanwhile."""
+        """Returns the value that is cached after a load, which another caller may have stored."""
         is_down = caller.cluster.shards.is_down(load.key, is_write=True)
         reading = None if is_down else await caller.read(load.key, None, self.store.limit_s)
         if load.result and (reading is None or reading.value == load.result.data):
@@ -216,7 +220,7 @@ class Operations:
         return True
 
     async def incr(self, caller: Caller, key: bytes, delta: Any) -> Any:
-        """See `Store.incr`."""
+        """Increments a value like `Store.incr`, or in the buffer if the caller's transaction has set it."""
         if change := self.transactions.find(key):
             if (value := await unpickled(caller, change.current)) is MISSING:
                 return MISSING
@@ -266,7 +270,7 @@ class Operations:
 
 
 class SessionOperations(Operations):
-    """For the engine `cache`."""
+    """The operations for Django's `cache` session engine."""
 
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         reading = await self.store.read(caller, key)
@@ -289,12 +293,12 @@ class SessionOperations(Operations):
 
 
 class CopyOperations(Operations):
-    """For the engine `cached_db`."""
+    """The operations for Django's `cached_db` session engine."""
 
     store: SessionCopies
 
     async def fill(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> bool:
-        """The `set` after a miss."""
+        """Caches a session that was loaded from the database after a miss."""
         if self.transactions.find(key) or self.transactions.open(caller, only_written=True):
             await self.keep(caller, key, value, ttl_ms)
             return True

@@ -50,7 +50,7 @@ class Options(NamedTuple):
         return duration_ms(self.cache_timeout, "CACHE_TIMEOUT") / 1000
 
     def check(self) -> None:
-        """Raises InvalidError. `connect` checks the others."""
+        """Raises InvalidError if an option is invalid. `connect` validates the connection options."""
         if self.near_cache_ms is not None:
             count(self.near_cache_ms, "NEAR_CACHE_MS", BOUND_MS_MAX)
         if self.confirm_deletes not in {"sessions", "all", "none"}:
@@ -67,7 +67,7 @@ class Options(NamedTuple):
             raise wrong_type("CLIENT", "a blocking client, such as FakeBlockingClient()", self.client)
 
     def connect(self, namespace: str, near_prefix: bytes | None = None) -> BlockingClient:
-        """Starts nothing: each process connects at its first call. Raises InvalidError."""
+        """Returns the shared client for these options, which connects on first use. Raises InvalidError."""
         if self.client is not None:
             return self.client
         near = NearCache(near_prefix, self.near_cache_bytes) if near_prefix and self.near_cache_ms else None
@@ -90,7 +90,7 @@ _NAMES: Final = tuple(name.upper() for name in Options._fields[1:])
 
 
 def options_of(location: str | Iterable[str] | None, given: Mapping[str, Any]) -> Options:
-    """The result can be hashed. Raises ImproperlyConfigured."""
+    """Parses LOCATION and OPTIONS into hashable `Options`. Raises ImproperlyConfigured."""
     location = (location if isinstance(location, str | None) else tuple(location)) or None
     problems = [
         f"OPTIONS has no {name}: {_INSTEAD.get(name, 'remove it')}" for name in given if name not in _NAMES

@@ -1,4 +1,4 @@
-"""What a cache does about database transactions by default. It holds nothing back.
+"""The default handling of database transactions, which buffers no writes.
 
 1. A delete is repeated after the commit, because others may have cached the old row meanwhile.
 2. A rollback removes what a function of `get_or_set` has loaded after a write.
@@ -23,12 +23,12 @@ Matches = Callable[[bytes], object]
 
 
 class Deletes:
-    """Those of one transaction in one store.
+    """The deletes that one transaction has made in one store.
 
     Attributes:
-        ranges: prefixes, each with the test of its pattern, if it has one.
-        stored: keys that it has stored since it deleted them or their range. They stay.
-        locks: keys that it has taken with `add`. Their delete is a release, so it is not repeated.
+        ranges: The deleted prefixes, each with the matcher of its pattern if it has one.
+        stored: The keys that were stored again after they or their range were deleted. The commit keeps them.
+        locks: The keys acquired with `add`. Deleting one releases a lock, so that delete is not repeated.
     """
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Deletes:
         self.locks: set[bytes] = set()
 
     async def repeat(self, cluster: Cluster, store: Store) -> None:
-        """Runs on the client's event loop."""
+        """Repeats the deletes after the commit. Runs on the client's event loop."""
         keys, spared, scopes = set(self.keys), self.stored | self.locks, []
         for prefix, matches in self.ranges:
             must_scan = matches or spared
@@ -52,14 +52,14 @@ class Deletes:
 
 
 class Protections:
-    """Those of one store. All methods run in the caller's context."""
+    """Records what a commit or rollback must delete from one store. Methods run in the caller's context."""
 
     def __init__(self, store: Store, *, are_on: bool) -> None:
         self._store, self._are_on = store, are_on
         self._deletes: weakref.WeakKeyDictionary[Transaction, Deletes] = weakref.WeakKeyDictionary()
 
     def written(self) -> list[Transaction]:
-        """The caller's open transactions that have written."""
+        """Returns the caller's open transactions that have written to the database."""
         return [each for each in open_transactions() if each.has_written] if self._are_on else []
 
     def deleted(self, caller: Caller, keys: Collection[bytes]) -> None:
@@ -80,7 +80,7 @@ class Protections:
                 _add(deletes.locks if is_lock else deletes.stored, keys)
 
     def loaded(self, caller: Caller, key: bytes, revision: int) -> None:
-        """revision: that of the stored value; 0 if it is not known."""
+        """Arranges for a rollback to remove a loaded value. `revision` is 0 if it is unknown."""
         remove = partial(self._store.remove, caller.cluster, key, revision)
         for transaction in self.written():
             transaction.at_rollback(partial(from_anywhere, caller.cluster, remove))

@@ -28,9 +28,9 @@ ENDED_MS: Final = 3_600_000  # longer than a request takes
 
 
 class Unread(dict[str, Any]):
-    """Replaces a session of the engine `cache` during an outage.
+    """A stand-in for a session of the `cache` engine that cannot be read during an outage.
 
-    For None or an exception, Django would delete the user's cookie, and a logout would delete nothing.
+    If Django got None or an exception, it would delete the user's cookie, and a logout would delete nothing.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -50,7 +50,7 @@ def _is_alive(seen: Reading) -> bool:
 
 
 class SessionCopies(Store):
-    """For `cached_db`. The database has the session, so a miss is harmless."""
+    """The store for the `cached_db` session engine. The database has the session, so a miss is harmless."""
 
     patience = Patience.INSIST
 
@@ -64,7 +64,7 @@ class SessionCopies(Store):
         return bool(await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience))
 
     async def fill(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
-        """The `set` after a miss. It waits for no election, and gives way to a save or a logout."""
+        """Caches a session after a miss, without waiting for an election or overwriting a save or logout."""
         is_free = lambda seen: _is_alive(seen) and data_of(seen) is None
         put = partial(put_if, cluster.client, key, data, ttl_ms, is_free)
         return bool(await cluster.attempt(key, put, self.limit_s))
@@ -85,7 +85,10 @@ class SessionCopies(Store):
 
 
 class Sessions(SessionCopies):
-    """For `cache`. There is no other copy, so reads wait for an election, and a failed write raises."""
+    """The store for the `cache` session engine.
+
+    There is no other copy of a session, so reads wait for an election and a failed write raises.
+    """
 
     raises_limits = True
 
@@ -109,5 +112,5 @@ class Sessions(SessionCopies):
         self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None, *, is_of_read: bool = False
     ) -> int:
         if (revision := await super().add(cluster, key, data, ttl_ms, is_of_read=is_of_read)) is None:
-            raise not_saved()  # for False, Django would try 10,000 other keys
+            raise not_saved()  # if `add` returned False, Django would try 10,000 other keys
         return revision

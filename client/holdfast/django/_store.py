@@ -36,7 +36,7 @@ NOT_AN_INT64: Final = object()
 class Store:
     """The keys at one prefix. A `ttl_ms` of None means no expiry."""
 
-    patience = Patience.ELECTION  # of its writes
+    patience = Patience.ELECTION  # how long writes wait for the cluster
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
 
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
@@ -46,7 +46,7 @@ class Store:
         self.mark_ms = PLACEHOLDER_MS if options.follow_transactions else CLAIM_MS
 
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
-        """None: the key is not available."""
+        """Reads a key, or returns None if it is unavailable."""
         return await caller.read(key, bound_here(self.bound_ms), self.limit_s)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
@@ -54,7 +54,10 @@ class Store:
         return await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience) is not None
 
     async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
-        """How many keys are known to have existed. Raises InvalidationError."""
+        """Deletes a scope and returns how many keys are known to have existed.
+
+        May raise InvalidationError.
+        """
         patience = self.patience_of_delete(may_raise)
         return await cluster.invalidations.invalidate(scope, self.limit_s, patience)
 
@@ -62,7 +65,10 @@ class Store:
         return Patience.INSIST if self.confirms and may_raise else Patience.ELECTION
 
     async def remove(self, cluster: Cluster, key: bytes, revision: int) -> None:
-        """Deletes a value unless it has been replaced. A revision of 0, or an outage, deletes any."""
+        """Deletes a value unless it has been replaced.
+
+        With revision 0, or in an outage, it always deletes.
+        """
         delete = partial(cluster.client.delete, key, if_revision=revision or None)
         with contextlib.suppress(ConditionFailedError):
             await cluster.write(self.prefix, key, delete, self.limit_s, patience=self.patience)
@@ -70,9 +76,10 @@ class Store:
     async def add(
         self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None, *, is_of_read: bool = False
     ) -> int | None:
-        """The revision. 0: the key has a value. None: the cluster has not answered.
+        """Stores a value if the key has none.
 
-        is_of_read: it stores what a read has loaded.
+        Returns the new revision, 0 if the key already has a value, or None if the cluster did not respond.
+        With `is_of_read`, the value was loaded by a read, so the call does not wait for an election.
         """
         patience = Patience.NONE if is_of_read else self.patience
         client, is_abandoned = cluster.client, False
@@ -99,12 +106,15 @@ class Store:
         return await cluster.attempt(key, incr, self.limit_s, patience=self.patience)
 
     async def read_for_update(self, cluster: Cluster, key: bytes) -> Reading | None:
-        """Reads the latest value, and waits as long as a write would. None: the cluster has not answered."""
+        """Reads the latest value, waiting as long as a write would. Returns None if there is no response."""
         read = partial(latest, cluster.client, key)
         return await cluster.attempt(key, read, self.limit_s, patience=self.patience)
 
     async def update(self, cluster: Cluster, key: bytes, seen: Reading, data: bytes) -> bool | None:
-        """Replaces a value and keeps its timeout. False: it has changed. None: there was no answer."""
+        """Replaces a value and keeps its timeout.
+
+        Returns False if the value has changed since `seen`, or None if the cluster did not respond.
+        """
 
         async def update() -> bool:
             ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
@@ -131,7 +141,7 @@ class Store:
     # ---- a `set` in two steps ----
 
     async def reserve(self, cluster: Cluster, key: bytes) -> int:
-        """A revision of the key that any write or delete changes. 0: the cluster has not answered."""
+        """Returns a revision that any write or delete of the key changes, or 0 without a response."""
 
         async def reserve() -> int:
             marked = await put_if(cluster.client, key, LOADING, PLACEHOLDER_MS, lambda seen: not seen)
@@ -140,7 +150,7 @@ class Store:
         return await cluster.attempt(key, reserve, self.limit_s, patience=self.patience) or 0
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
-        """Stores a value. If the key has changed, it is unknown which is newer, so it is deleted."""
+        """Stores a reserved value. If the key has changed, it is deleted, since either value may be newer."""
         put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
             await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience)
@@ -152,7 +162,7 @@ class Store:
     async def scan(
         self, cluster: Cluster, prefix: bytes, matches: Callable[[bytes], object] | None, patience: Patience
     ) -> dict[bytes, bool] | None:
-        """The keys, and whether each has a value. None: the cluster has not answered.
+        """Returns the matching keys and whether each has a value, or None if the cluster did not respond.
 
         It reads only the values of matching keys that expire soon enough to be marks.
         """
@@ -200,7 +210,7 @@ async def latest(client: Client, key: bytes) -> Reading:
 async def put_if(
     client: Client, key: bytes, data: bytes, ttl_ms: int | None, may_replace: Callable[[Reading], bool]
 ) -> int:
-    """Returns the new revision; 0: the key has something that must stay."""
+    """Stores `data` and returns the new revision, or returns 0 if `may_replace` rejects the current value."""
     while may_replace(seen := await latest(client, key)):
         try:
             return (await caching(client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)).revision

@@ -40,7 +40,7 @@ INT64: Final = range(-(2**63), 2**63)
 KEY_MAX: Final = KEY_BYTES_MAX - SUFFIX_BYTES
 PREFIX_MAX: Final = 200
 PICKLE_BYTES_MAX: Final = 16 << 20  # larger ones are not worth the time to compress them
-NEVER_MS: Final = TTL_MS_MAX // 2  # a longer time to live means none
+NEVER_MS: Final = TTL_MS_MAX // 2  # a longer time to live counts as no expiry
 _PICKLED: Final = pickle.PROTO[0]
 _COMPRESSED: Final = b"z"
 _SCALARS: Final = (str, bytes, int, float, bool, type(None))
@@ -51,20 +51,20 @@ is_django_thread_blocked: ContextVar[bool] = ContextVar("holdfast_django_thread_
 
 
 def prefix_of(kind: str, key_prefix: str) -> bytes:
-    """No result begins another one, because the colons of KEY_PREFIX are quoted."""
+    """Returns a store's key prefix. Colons in KEY_PREFIX are quoted, so no prefix starts with another."""
     quoted = quote(key_prefix, safe="", errors="surrogatepass").encode()
     return b"%b:%b:" % (kind.encode(), shortened(quoted, PREFIX_MAX))
 
 
 def shortened(key: bytes, most: int = KEY_MAX) -> bytes:
-    """Replaces the end of a long key by a hash. No UTF-8 has the byte before that."""
+    """Replaces the end of a long key with a hash, after a byte that never occurs in UTF-8."""
     if len(key) <= most:
         return key
     return b"%b\xff%b" % (key[: most - 65], hashlib.sha256(key).hexdigest().encode())
 
 
 def lifetime_ms(timeout: float | timedelta | None) -> int | None:
-    """None: it never expires. 0: it has expired."""
+    """Converts a Django timeout to milliseconds. Returns None for no expiry, and 0 if already expired."""
     if timeout is None or (isinstance(timeout, int | float) and timeout > NEVER_MS / 1000):
         return None
     ms = 1000 * (timeout.total_seconds() if isinstance(timeout, timedelta) else real(timeout, "timeout"))
@@ -74,7 +74,7 @@ def lifetime_ms(timeout: float | timedelta | None) -> int | None:
 
 
 def dumps(value: Any, key: bytes) -> bytes | None:
-    """None: it is too large. Raises what pickle raises."""
+    """Serializes a value, or returns None if it is too large. Pickling errors propagate."""
     if type(value) is int and value in INT64:
         return b"%d" % value
     data = pickle.dumps(value, protocol=5)
@@ -102,18 +102,18 @@ async def in_django_thread(function: Callable[[], T]) -> T:
 
 
 def are_scalars(values: Iterable[object]) -> bool:
-    """Whether pickling or formatting these values is certain to run none of the application's code."""
+    """Returns whether pickling or formatting these values is certain to run no application code."""
     return all(type(each) in _SCALARS for each in values)
 
 
 class _PlainPickler(pickle.Pickler):
     def reducer_override(self, _value: object) -> NoReturn:
-        """Pickle calls this for everything but its built-in scalars and containers."""
+        """Rejects the value. Pickle calls this for everything except built-in scalars and containers."""
         raise pickle.PicklingError
 
 
 def is_plain_data(value: object) -> bool:
-    """Whether the value has only scalars and built-in containers, so that any thread can pickle it."""
+    """Returns whether the value holds only scalars and built-in containers, which any thread can pickle."""
     try:
         _PlainPickler(io.BytesIO(), protocol=5).dump(value)
     except (pickle.PicklingError, RecursionError):
@@ -155,14 +155,17 @@ async def all_unpickled(caller: Caller, stored: Mapping[bytes, bytes | None]) ->
 
 
 def _may_call_code(data: bytes | None) -> bool:
-    """Protocol 5 names every class and function with STACK_GLOBAL. A false match only costs time."""
+    """Returns whether unpickling the data might run application code.
+
+    Protocol 5 names every class and function with STACK_GLOBAL. A false positive only costs time.
+    """
     return data is not None and (
         pickle.STACK_GLOBAL in data or data.startswith((_COMPRESSED, REFRESHED + _COMPRESSED))
     )
 
 
 def loads(data: bytes | None, default: Any = MISSING) -> Any:
-    """Returns the default for what cannot be read, such as an object whose class is gone."""
+    """Deserializes a value, or returns `default` if it is unreadable, as when its class no longer exists."""
     if data is None:
         return default
     try:
@@ -179,7 +182,7 @@ def loads(data: bytes | None, default: Any = MISSING) -> Any:
 
 
 def data_of(reading: Reading | None) -> bytes | None:
-    """None: the key is not available, is missing or has a mark."""
+    """Returns the stored bytes, or None if the key is unavailable, is missing or holds a marker."""
     if reading is None or reading.value is None or reading.value.startswith(RESERVED):
         return None
     return reading.value

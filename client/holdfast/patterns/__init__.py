@@ -1,10 +1,12 @@
-"""Common uses of a cache: caching a database, locks, semaphores and rate limits.
+"""Read-through caches, locks, semaphores and rate limits, built on the client.
 
-    devices = Cached(client, prefix="device/", load=read_device, ttl=60, stale_for=600)
-    device = await devices.get(17)
+```python
+devices = Cached(client, prefix="device/", load=read_device, ttl=60, stale_for=600)
+device = await devices.get(17)
+```
 
-Each class has a blocking form, and all work on the fakes of `holdfast.testing`. See docs/guide/caching.md and
-docs/guide/locks.md.
+Each pattern has a blocking form, and all of them work with the fakes in `holdfast.testing`. See
+docs/guide/caching.md and docs/guide/locks.md.
 """
 
 from holdfast.patterns._caches.blocking import BlockingCached

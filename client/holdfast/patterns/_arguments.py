@@ -14,12 +14,12 @@ from holdfast.keys import KEY_BYTES_MAX
 T = TypeVar("T")
 Seconds = float | timedelta
 Key = str | bytes | int | UUID
-SUFFIX_BYTES = 24  # for the name of a lease, a permit or a limit
+SUFFIX_BYTES = 24  # reserved at the end of a key for the name of a lease, a permit or a limit
 
 
 def duration_ms(given: Seconds, field: str, least: int = TTL_MS_MIN, *, or_zero: bool = False) -> int:
     ms = 1000 * (given.total_seconds() if isinstance(given, timedelta) else real(given, field))
-    most = TTL_MS_MAX // 4  # a sum of two with jitter is still a time to live
+    most = TTL_MS_MAX // 4  # so that two durations plus jitter still make a valid time to live
     if not (least <= ms <= most or (or_zero and not ms)):
         raise invalid(
             field, f"must be {'0, or ' * or_zero}{least / 1000:g} to {most // 1000} seconds, not {given}"

@@ -1,4 +1,4 @@
-"""Keeps what is only cached out of the database of write-behind. Also for `holdfast warm`.
+"""Keeps merely cached values out of the write-behind database. `holdfast warm` uses it too.
 
 Nodes announce to clients which prefixes a consumer stores. Only writes under such a prefix get the flag
 `cached`. So all others stay plain puts, and older nodes never see the flag.
@@ -16,7 +16,7 @@ from holdfast.client import Client
 
 
 def caching(client: Client) -> Client:
-    """The client for one put, compare-and-set, increment or transaction that must not reach a database.
+    """Returns a client for one write (put, compare-and-set, increment or txn) that must skip the database.
 
     Such a write fails with `retry.is_unstored` while the key has a change that is not in the database yet.
     """
@@ -29,7 +29,7 @@ def caching(client: Client) -> Client:
 
 
 async def is_stored(client: Client, key: bytes) -> bool:
-    """Whether a consumer stores the key. Waits for the first connection. Raises HoldfastError."""
+    """Returns whether a consumer stores the key, once the client has connected. Raises HoldfastError."""
     await client._backend.wait_for_cluster(client.timeout_s)
     return key.startswith(client._backend.stored_prefixes(client.namespace) or ())
 

@@ -1,4 +1,4 @@
-"""The errors of the patterns. Those of the cluster and of wrong arguments are in `holdfast.errors`."""
+"""The exceptions of the patterns. Cluster errors and argument errors are in `holdfast.errors`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 
 class PatternError(Exception):
-    """Base class."""
+    """The base class of the errors that caches, locks and rate limits add to `holdfast.errors`."""
 
 
 class LoadError(PatternError):
@@ -23,19 +23,19 @@ class CircuitOpenError(LoadError):
 
 
 class BadValueError(LoadError):
-    """The serializer refuses the loaded value."""
+    """The value cannot be serialized."""
 
 
 class NotStoredError(LoadError):
-    """A change of the key is not in the database of write-behind, or may not be. `__cause__` says why."""
+    """A write-behind change is not known to have reached the database. `__cause__` says why."""
 
 
 class ChangedValueWarning(UserWarning):
-    """A serializer does not give a value back as it was. The message states whether the value is cached."""
+    """A value does not survive serialization unchanged. The message says whether it was cached anyway."""
 
 
 class StoreError(PatternError):
-    """`store` raised `__cause__`, or took too long. The database may have the new value or the old one."""
+    """`store` failed (see `__cause__`) or timed out. The database may have the old or the new value."""
 
 
 class InvalidationError(PatternError):
@@ -47,7 +47,7 @@ class NamespaceEvictsError(PatternError):
 
 
 class LockTimeoutError(PatternError, TimeoutError):
-    """Other holders kept the lock, or all permits, until the wait ended."""
+    """The lock or a permit did not become free in time."""
 
 
 class LeaseLostError(PatternError):

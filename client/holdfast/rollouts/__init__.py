@@ -1,4 +1,4 @@
-"""Rollouts: what `client.rollouts` is and returns. See docs/guide/rollouts.md."""
+"""The rollout API, `client.rollouts`, and its result types. See docs/guide/rollouts.md."""
 
 from holdfast.rollouts._client import BlockingRollouts, Rollouts
 from holdfast.rollouts._results import Rollout, RolloutDevice

@@ -27,7 +27,7 @@ from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
 START_S: Final = 600.0
-"""The longest that any call may take."""
+"""The default timeout of `start`, which is the longest that any call may take."""
 POLL_S: Final = 0.25
 DURATION_S_MAX: Final = 30 * 86_400
 _PERCENT: Final = re.compile(r"([0-9]*\.?[0-9]+) ?%")
@@ -38,9 +38,16 @@ Duration = float | timedelta
 
 
 class Rollouts:
-    """Changes the settings of many devices in stages. It needs the `admin` permission and a running worker.
+    """Changes the settings of many devices in stages. Available as `client.rollouts`.
 
-    Errors are those of `Client`. An unknown name raises InvalidError.
+    ```python
+    await client.rollouts.start("slower", {"interval_s": 60}, prefix="sensor-", canary="5%")
+    rollout = await client.rollouts.wait("slower")
+    print(rollout.state, rollout.verdicts)
+    ```
+
+    Rollouts need the `admin` permission and a running worker. The methods raise the same errors as `Client`,
+    and `InvalidError` for an unknown rollout name.
     """
 
     def __init__(self, client: Any) -> None:
@@ -68,31 +75,33 @@ class Rollouts:
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> Rollout:
-        """Examines all selected devices, and stores the rollout. No selection means all devices.
+        """Checks the selected devices, starts a rollout, and returns it without waiting for it to end.
 
-        Raises InvalidError if no device matches, if one would violate the schema, or if another rollout
-        overlaps. Durations are seconds.
+        Without a selection, the rollout covers all devices. Durations are seconds or `timedelta` objects.
 
         Args:
-            name: with the syntax of a namespace's name.
-            desired: a patch, as for `devices.update`.
-            prefix: as in `devices.list`.
-            labels: the same.
-            where: the same.
-            differs: the same.
-            silent_for: the same.
-            devices: only those with these names.
-            canary: the first stage, as a number of devices or a share. Default: "1%".
-            growth: the factor from one stage to the next. Default: 5.
-            rate: devices written per second. Default: 1000.
-            soak: how long a device must stay up after reporting the values to be good. Default: 60.
-            deadline: how long a device has to report the values, or to recover from a crash. Default: 300.
-            max_failures: abort if a larger share of the devices are bad. Default: "10%".
-            heard_again: a device must also sync or report after the soak time.
-            standing: the values are the defaults of the group, including devices that join it later.
-            dry_run: only check and count.
-            timeout_s: for the call, which examines all devices; at most 600. Default: the client's timeout
-                for reaching the cluster, and then 600.
+            name: The rollout's name, which follows the same rules as a namespace name.
+            desired: A patch for the desired settings, as in `Devices.update`.
+            prefix: Select devices whose names have this prefix.
+            labels: Select devices that have all these labels.
+            where: Select devices that meet these conditions, such as `"reported/firmware < 1.2"`.
+            differs: Select devices that are not in sync with their desired settings.
+            silent_for: Select devices that have not been heard from for this long.
+            devices: Select only the devices with these names.
+            canary: The size of the first stage, as a number of devices or a percentage. Defaults to "1%".
+            growth: The factor by which each stage grows. Defaults to 5.
+            rate: How many devices are updated per second. Defaults to 1000.
+            soak: How long a device must stay up after reporting the values to count as good. Defaults to 60.
+            deadline: How long a device has to report the values or recover from a crash. Defaults to 300.
+            max_failures: Abort if more than this percentage of the devices are bad. Defaults to "10%".
+            heard_again: Require each device to sync or report again after the soak time.
+            standing: Keep the values as the group's defaults, including for devices that join it later.
+            dry_run: Only check and count the devices.
+            timeout_s: The timeout for this call, which examines all devices, at most 600 seconds. By default
+                it has the client's timeout to reach the cluster, and then 600 seconds.
+
+        Raises:
+            InvalidError: No device matches, a device would violate the schema, or another rollout overlaps.
         """
         plan = pb.RolloutPlan(
             desired=patches.dumps(patches.checked(desired, "desired")),
@@ -128,22 +137,26 @@ class Rollouts:
         return [rollout_of(each) for each in (await self._call(pb.RolloutsListRequest(), timeout_s)).rollouts]
 
     async def pause(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Writes no further devices until `resume`."""
+        """Pauses a rollout, so that it updates no more devices until `resume`, and returns it."""
         return await self._change(name, _Change.ACTION_PAUSE, timeout_s)
 
     async def resume(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Continues after `pause`."""
+        """Resumes a paused rollout and returns it."""
         return await self._change(name, _Change.ACTION_RESUME, timeout_s)
 
     async def abort(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends the rollout, and withdraws the change from devices that have not fetched it. See `wait`."""
+        """Aborts a rollout, and withdraws the change from devices that have not fetched it.
+
+        Call `wait` to wait until the abort is complete.
+        """
         return await self._change(name, _Change.ACTION_ABORT, timeout_s)
 
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends the rollout, and restores each device's earlier values. See `wait`.
+        """Ends a rollout and starts restoring each device's previous values.
 
-        Fields that were set since then stay: see `devices(name, "overridden")`. It is undone when no device's
-        deadline or soak time is running. Check its `verdicts` then: only the good devices are restored.
+        Fields that were changed in the meantime are kept, and `devices(name, "overridden")` lists those
+        devices. The rollout is undone once no device's deadline or soak time is still running. Call `wait`
+        and then check `verdicts`, because only the good devices are restored.
         """
         return await self._change(name, _Change.ACTION_UNDO, timeout_s)
 
@@ -169,7 +182,13 @@ class Rollouts:
     async def devices(
         self, name: str, outcomes: str | Iterable[str] = (), *, timeout_s: float | None = None
     ) -> AsyncIterator[RolloutDevice]:
-        """Scans the fleet for the devices with these verdicts (such as "bad") or outcomes. Default: all."""
+        """Iterates over a rollout's devices by scanning the fleet.
+
+        Args:
+            name: The rollout's name.
+            outcomes: The verdicts, such as "bad", or outcomes to select. By default all devices are returned.
+            timeout_s: The timeout for each page. Defaults to the client's timeout.
+        """
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
         binding = Binding()
         with binding.applied():
@@ -228,7 +247,7 @@ def _names(devices: Iterable[str] | None) -> list[str]:
 
 
 def _ms(given: Duration | None, field: str, lowest_s: float) -> int | None:
-    """Nodes check the bounds too, but name them in ms."""
+    """Validates a duration and converts it to milliseconds. Nodes check it too, but report bounds in ms."""
     if given is None:
         return None
     seconds = given.total_seconds() if isinstance(given, timedelta) else real(given, field)
@@ -238,7 +257,7 @@ def _ms(given: Duration | None, field: str, lowest_s: float) -> int | None:
 
 
 def _percent(given: object, field: str, other: str = "") -> float:
-    """A bare number is refused: 0.5 could mean half of the devices, or half a percent."""
+    """Parses a percentage. A bare number is rejected, because 0.5 could mean 50% or 0.5%."""
     if given in (0, "0"):
         return 0
     if not isinstance(given, str) or not (found := _PERCENT.fullmatch(given)):

@@ -1,4 +1,4 @@
-"""What the calls for rollouts return."""
+"""The result types of `client.rollouts`."""
 
 from __future__ import annotations
 
@@ -12,20 +12,25 @@ from holdfast.v1 import rollouts_pb2 as pb
 
 @dataclass(frozen=True)
 class Rollout:
-    """A rollout, as its worker has last saved it.
+    """The state of a rollout, as last saved by its worker.
 
     Attributes:
-        state: running, paused, standing, done, aborting, aborted, undoing, undone, or planned (dry run).
-        reason: why it has aborted by itself. None: it has not.
-        problem: why it makes no progress: no worker runs it, or too few devices answer. None: it does.
-        total: the devices that matched at its start.
-        stage: the canary is stage 1.
-        limit: how many devices may have the change in this stage.
-        counts: the devices of `verdicts` in more detail, by the outcomes of rollouts.proto.
-        desired: the patch. In a list, it is empty if it has more than 1 KiB.
-        plan: its selection and its other settings, with the names of RolloutPlan in rollouts.proto.
-        waits_for: what must happen before it continues. None: it has ended, or is planned.
-        verdicts: how many devices are good, bad, unknown, waiting and overridden.
+        namespace: The namespace of its devices.
+        name: The rollout's name.
+        state: One of "running", "paused", "standing", "done", "aborting", "aborted", "undoing" and "undone",
+            or "planned" for a dry run.
+        reason: Why the rollout aborted itself, or None if it did not.
+        problem: Why the rollout is stuck (no worker runs it, or too few devices respond), or None if it is
+            not.
+        total: The number of devices that matched at the start.
+        stage: The current stage. The canary is stage 1.
+        limit: How many devices may have the change in this stage.
+        counts: The number of devices with each outcome in `rollouts.proto`, which breaks down `verdicts`.
+        desired: The patch. `Rollouts.list` leaves it empty if it exceeds 1 KiB.
+        plan: The selection and other settings, named as in `RolloutPlan` in `rollouts.proto`.
+        created_ms: When the rollout was created, as a Unix time in milliseconds.
+        waits_for: What must happen before the rollout continues, or None if it has ended or is only planned.
+        verdicts: How many devices are good, bad, unknown, waiting and overridden.
     """
 
     namespace: str
@@ -45,7 +50,7 @@ class Rollout:
 
     @property
     def is_settled(self) -> bool:
-        """Whether it is done, aborted, undone or standing."""
+        """Whether the rollout is done, aborted, undone or standing."""
         return self.state in ENDS or self.state == "standing"
 
 
@@ -56,10 +61,13 @@ class _DeviceTuple(NamedTuple):
 
 
 class RolloutDevice(_DeviceTuple):
-    """A device, its outcome, and in `detail` why it is not good.
+    """The result of a rollout for one device. It unpacks as `(device, outcome, detail)`.
 
     Attributes:
-        verdict: good, bad, unknown, waiting or overridden. It is not an item, as programs unpack three.
+        device (str): The device's name.
+        outcome (str): One of the outcomes in `rollouts.proto`.
+        detail (str): Why the device is not good, if it is not.
+        verdict: One of "good", "bad", "unknown", "waiting" and "overridden". It is not part of the tuple.
     """
 
     verdict: str = ""

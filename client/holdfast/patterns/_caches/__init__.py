@@ -1,1 +1,1 @@
-"""`Cached` and `@cached`: what callers read and write. See docs/design/caching.md."""
+"""The read and write paths of `Cached` and `@cached`. See docs/design/caching.md."""

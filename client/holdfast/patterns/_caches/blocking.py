@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class CachedInThreads(Cached[K, V]):
-    """Its coroutines block instead of suspending; see `callers.py`."""
+    """A `Cached` whose coroutines block instead of suspending; see `callers.py`."""
 
     _blocks = True
 
@@ -34,9 +34,14 @@ def _in_thread(
 
 
 class BlockingCached(Generic[K, V]):
-    """As `Cached`, with a blocking client. Any number of threads may use it.
+    """The blocking form of `Cached`, with the same arguments and methods. Threads may share it.
 
-    `load` and `store` run in the thread of their caller, unless `load_timeout` is given.
+    ```python
+    users = BlockingCached(client, prefix="user/", load=read_user, ttl=60)
+    user = users.get(17)
+    ```
+
+    `load` and `store` run in the caller's thread, unless `load_timeout` is given.
     """
 
     def __init__(
@@ -73,24 +78,24 @@ class BlockingCached(Generic[K, V]):
     settled = _in_thread(Cached.settled)
 
     def get(self, key: K) -> V | None:
-        """See `Cached.get`."""
+        """Returns the value of a key, loading and caching it on a miss. See `Cached.get`."""
         return finished(self._inner.fetch(key)).value
 
     def fetch(self, key: K) -> Fetched[V]:
-        """See `Cached.fetch`."""
+        """Returns the value of a key like `get`, together with where it came from."""
         return finished(self._inner.fetch(key))
 
     def get_or_set(self, key: K, load: Callable[[], V], *, ttl: Ttl = None, tags: Iterable[Key] = ()) -> V:
-        """See `Cached.get_or_set`."""
+        """Returns the cached value, or calls `load` and caches its result. See `Cached.get_or_set`."""
         return finished(self._inner.get_or_set(key, load, ttl=ttl, tags=tags))
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """See `Cached.get_many`. Without `load_many`, missing keys are loaded one after another."""
+        """Returns the values of the keys in order. Without `load_many`, misses are loaded one at a time."""
         return finished(self._inner.get_many(keys))
 
     @contextlib.contextmanager
     def writing(self, *keys: K) -> Iterator[None]:
-        """See `Cached.writing`."""
+        """Returns a context manager that invalidates the keys when its block ends. See `Cached.writing`."""
         inner = self._inner
         caller, scope = inner._caller(), inner._scope(keys)
         try:

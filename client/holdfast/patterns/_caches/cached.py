@@ -1,6 +1,6 @@
 """A cache in front of a database: read-through, write-through and invalidation.
 
-This module checks what callers ask for. `reader.py` and `writer.py` do it.
+This module validates the calls, and `reader.py` and `writer.py` carry them out.
 """
 
 from __future__ import annotations
@@ -50,43 +50,62 @@ CONCURRENCY: Final = 10
 
 
 class Cached(Generic[K, V]):
-    """Values of a loader, kept in the cluster. Create it once, and share it within the process.
+    """A read-through cache that keeps a loader's values in the cluster.
 
-    Times are seconds or timedeltas. An async `load` or `store` runs in the task of its caller. A plain one
-    would stop the event loop, so it runs in a new thread, with a copy of the caller's context.
+    ```python
+    users = Cached(client, prefix="user/", load=read_user, ttl=60)
+    user = await users.get(17)  # calls read_user(17) on a miss
+
+    async with users.writing(17):  # invalidates the key afterwards
+        await rename_user(17, "Anna")
+    ```
+
+    Create the cache once and share it within the process. Durations are seconds or `timedelta` objects. An
+    async `load` or `store` runs in the caller's task. A plain function would block the event loop, so it runs
+    in a new thread with a copy of the caller's context.
 
     Args:
-        client: a client of the namespace to use, or a function that returns the client of the process.
-        prefix: the prefix of its keys in the cluster. Nothing else may use it.
-        ttl: how long a value is fresh. None: for ever. Or a function that says so for a value; 0: not cached.
-        load: returns the value of a key, or None if there is none. Without one, use `set` and `get_or_set`.
-        load_many: takes a list of up to 1000 keys, and returns a dict with those that have a value.
-        store: writes a value to the database and commits, for `write`.
-        write_behind: `set` and `remove` change the database, through a job of `holdfast write-behind`.
-        stale_for: how long after `ttl` a value is still served, while it is loaded again in the background.
-        refresh_ahead: a read in this last fraction of `ttl` loads the value again in the background.
-            Default: 0.2 with `stale_for`, otherwise 0.
-        cleanup: called after each `load` or `store` that ran in the background or in a thread, and there.
-        negative_ttl: how long None is kept; 0: not at all. Default: `ttl`, but at most 5 s.
-        jitter: a fixed `ttl` varies between keys by this fraction, up and down.
-        serializer: a type, PICKLE, JSON, TEXT, BYTES or your own. Default: by the return type of the loader.
-        tags: returns the tags of a key, for `invalidate_tags`.
-        bound_ms: reads may miss invalidations by others for this long. A near cache needs it.
-        cache_timeout: a shard that answers nothing for this long is bypassed until it does.
-        confirm_invalidations: False: an invalidation that fails does not raise. It is always retried.
-        load_timeout: the time limit for one call of `load` or `store`. A plain one then runs in a thread.
-        concurrency: calls of `load` and `store` at a time, in this process. None: any number.
-        breaker_failures: the circuit breaker opens after this many failures of the database in a row.
-        breaker_pause: while the breaker is open, `load` is called once in this time.
-        failures: exceptions that count as such, beside connection errors, timeouts and OperationalError.
-        passes: exceptions of `load` that are answers, such as NotFound. Callers get them unchanged, not as
-            LoadError, and they end a stale value.
+        client: A client, or a function that returns the current process's client.
+        prefix: The prefix of this cache's keys in the cluster. Nothing else may use it.
+        ttl: How long a value stays fresh, or None for no limit. It can also be a function that takes a value
+            and returns its `ttl`, or 0 to skip caching it.
+        load: Returns the value of a key, or None if there is none. Without a loader, use `set` and
+            `get_or_set`.
+        load_many: Takes a list of up to 1000 keys, and returns a dict of the keys that have a value.
+        store: Writes a key's value to the database and commits. `write` calls it.
+        write_behind: Makes `set` and `remove` update the database through a `holdfast write-behind` job.
+        stale_for: How long after `ttl` a value is still served while it is refreshed in the background.
+        refresh_ahead: The final fraction of `ttl` during which a read triggers a background refresh. Defaults
+            to 0.2 with `stale_for`, and to 0 otherwise.
+        cleanup: Called after each `load` or `store` that ran in the background or in a separate thread, in
+            that same task or thread.
+        negative_ttl: How long a None result is cached, or 0 not to cache it. Defaults to `ttl`, but at most 5
+            seconds.
+        jitter: The fraction by which a fixed `ttl` varies between keys, in either direction.
+        serializer: A type, `PICKLE`, `JSON`, `TEXT`, `BYTES` or your own `Serializer`. By default it is
+            chosen from the loader's return type.
+        tags: Returns the tags of a key, for use with `invalidate_tags`.
+        bound_ms: How many milliseconds reads may lag behind other clients' invalidations. It is required for
+            reads to use a near cache.
+        cache_timeout: How long a shard may stay unresponsive before it is bypassed until it recovers.
+        confirm_invalidations: Whether a failed invalidation raises. It is retried in either case.
+        load_timeout: The timeout for one call of `load` or `store`. With it, a plain function runs in a
+            separate thread.
+        concurrency: The maximum number of concurrent `load` and `store` calls in this process, or None for no
+            limit.
+        breaker_failures: The number of consecutive database failures that opens the circuit breaker.
+        breaker_pause: The interval between trial calls of `load` while the breaker is open.
+        failures: Exceptions that count as database failures, in addition to connection errors, timeouts and
+            `OperationalError`.
+        passes: Exceptions from `load` that are valid results, such as `NotFound`. They reach the caller
+            without being wrapped in `LoadError`, and remove a stale value.
 
     Attributes:
-        counts: the number of answers from each source, and of "stale", "loads", "not_stored" and "failures".
+        counts: Counters of the reads served from each source ("memory", "cluster" and "loader"), and of
+            "stale", "loads", "not_stored" and "failures".
     """
 
-    _blocks = False  # its callers are plain threads
+    _blocks = False  # whether its callers are plain threads
 
     def __init__(
         self,
@@ -140,23 +159,27 @@ class Cached(Generic[K, V]):
     # ---- reading ----
 
     async def get(self, key: K) -> V | None:
-        """The value; None if the loader finds none. Raises LoadError if the load fails."""
+        """Returns the value of a key, loading it on a miss, or None if the loader finds nothing.
+
+        Raises:
+            LoadError: The value was not cached, and loading it failed.
+        """
         return (await self.fetch(key)).value
 
     async def fetch(self, key: K) -> Fetched[V]:
-        """As `get`, with the value's age and source."""
+        """Returns the value of a key like `get`, together with its age and source."""
         return await self._fetch(self._wanted(key), self._loader_of_one)
 
     async def get_or_set(
         self, key: K, load: Callable[[], Awaitable[V] | V], *, ttl: Ttl = None, tags: Iterable[Key] = ()
     ) -> V:
-        """The value, or else what `load()` returns, which is then stored. Raises what `load` raises.
+        """Returns the cached value, or on a miss calls `load` and caches its result.
 
         Args:
-            key: the key.
-            load: a function without arguments.
-            ttl: for this value. Default: that of the cache.
-            tags: further tags of this value.
+            key: The key, without the cache's prefix.
+            load: A function without arguments. Its exceptions reach the caller unchanged.
+            ttl: Overrides the cache's `ttl` for this value.
+            tags: Additional tags for this value.
         """
         check_function(load, "load")
         loader = Loader(load, "call", self._codec.for_call(load), ttl=_checked(ttl))
@@ -164,7 +187,10 @@ class Cached(Generic[K, V]):
         return value
 
     async def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """As `get` for each key, in their order. With `load_many`, one call loads the missing ones."""
+        """Returns the values of the keys in order, loading the missing ones like `get`.
+
+        With `load_many`, missing keys are loaded in batches of up to 1000.
+        """
         wanted, loader = [self._wanted(key) for key in listed(keys)], self._loader_of_many
         unique, found = list({each.key: each for each in wanted}.values()), {}
         for first in range(0, len(unique), KEYS_AT_ONCE):
@@ -172,13 +198,13 @@ class Cached(Generic[K, V]):
         return [found[each.key].value for each in wanted]
 
     async def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
-        """Loads the keys that are missing, at most `rate` a second. After an interruption, call it again.
+        """Loads the keys that are not cached yet, at up to `rate` keys per second.
 
-        A key whose loader raises an exception of `passes` is left out.
+        If it is interrupted, call it again. Keys whose loader raises an exception in `passes` are skipped.
 
         Raises:
-            HoldfastError: the cluster does not answer.
-            PatternError: it does not take the values, or none of them could be cached.
+            HoldfastError: The cluster did not respond.
+            PatternError: The cluster refused the values, or none of them could be cached.
         """
         if real(rate, "rate") <= 0:
             raise invalid("rate", f"must be above 0, not {rate}")
@@ -197,7 +223,7 @@ class Cached(Generic[K, V]):
             raise PatternError(f"{message} cannot be serialized unchanged, or were read in a transaction")
 
     async def _warm_step(self, caller: Caller, keys: list[K]) -> int:
-        """Returns the number of exceptions of `passes`."""
+        """Warms one batch of keys, and returns how many of them raised an exception in `passes`."""
         if self._loader_of_one.kind == "none":
             raise invalid("load", "is not given: pass it or `load_many` to the cache")
         if switch.is_off():
@@ -213,7 +239,10 @@ class Cached(Generic[K, V]):
         raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
 
     async def _load_missing(self, keys: list[K]) -> int:
-        """An exception of `passes` does not show which key it is for, so it halves the keys."""
+        """Loads the missing keys, and returns how many of them raised an exception in `passes`.
+
+        Such an exception does not say which key caused it, so the batch is bisected.
+        """
         try:
             await self.get_many(keys)
         except self._settings.passes:
@@ -224,7 +253,11 @@ class Cached(Generic[K, V]):
         return 0
 
     def _name(self, key: K) -> bytes:
-        """Only rows have tuples as keys. Elsewhere, `invalidate((1, 2))` is a mistake for two keys."""
+        """Returns the full key in the cluster.
+
+        Only write-behind rows have tuple keys. Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass
+        two keys.
+        """
         if isinstance(key, tuple) and len(key) > 1 and self._settings.write_behind:
             parts = [full_key(b"", part, "a part of the key") for part in key]
             return full_key(self._settings.prefix, joined_key(parts))
@@ -244,12 +277,12 @@ class Cached(Generic[K, V]):
         return caller
 
     def _reading_caller(self) -> Caller | None:
-        """None: go without the cache."""
+        """Returns the caller for a read, or None if the read should bypass the cache."""
         if self._settings.write_behind:  # the database alone may be outdated
             return self._caller()
         try:
             return None if switch.is_off() else self._caller()
-        except HoldfastError as problem:  # of the function that returns the client
+        except HoldfastError as problem:  # raised by the function that returns the client
             if not is_outage(problem):
                 raise
             return None
@@ -275,7 +308,7 @@ class Cached(Generic[K, V]):
 
         if self._blocks or len(found) == len(wanted) or transactions.shares_connection(loader.arguments):
             await load_in_turn()
-        else:  # no more than have a slot, or they would make each other time out
+        else:  # use no more tasks than slots, or they would make each other time out
             await _all_or_none(
                 load_in_turn, min(len(wanted) - len(found), self._settings.concurrency or math.inf)
             )
@@ -305,7 +338,10 @@ class Cached(Generic[K, V]):
             raise answer from problem
 
     async def settled(self) -> None:
-        """For tests: waits for refreshes, and up to the client's timeout for the end of an outage."""
+        """Waits for background refreshes to finish, which is useful in tests.
+
+        During an outage, it also waits up to the client's timeout for the cluster to recover.
+        """
         caller = self._caller()
         await caller.in_background(self._filler.settled())
         await caller.run(caller.cluster.settled())
@@ -315,12 +351,18 @@ class Cached(Generic[K, V]):
     async def set(
         self, key: K, value: V | None, *, ttl: Ttl = None, tags: Iterable[Key] = (), wait: bool = False
     ) -> None:
-        """Stores a value in the cache alone. If it cannot be stored, the key is invalidated instead.
+        """Stores a value in the cache, or invalidates the key if the value cannot be stored.
 
-        Of two processes that set a key, the later one wins, also with the older value. After a write to the
-        database, `invalidate` is safer. `ttl` and `tags` are those of `get_or_set`.
+        If two processes set a key, the later call wins even if its value is older, so `invalidate` is safer
+        after a database write. With `write_behind`, this also writes the row and raises the same errors as
+        `remove`.
 
-        With `write_behind` it also writes the row, and `wait` and the errors are those of `remove`.
+        Args:
+            key: The key, without the cache's prefix.
+            value: The value. With `write_behind`, it cannot be None.
+            ttl: Overrides the cache's `ttl` for this value.
+            tags: Additional tags for this value. They cannot be used with `write_behind`.
+            wait: With `write_behind`, return only when the database has the row.
         """
         settings = self._settings
         if not (wait or settings.write_behind):
@@ -337,11 +379,16 @@ class Cached(Generic[K, V]):
         await caller.run(writer.write_behind(caller.cluster, name, prepared, wait=wait))
 
     async def remove(self, key: K, *, wait: bool = False) -> None:
-        """With `write_behind`: deletes the key and its row. wait: return only when the database has done so.
+        """Deletes a key and its database row. Requires `write_behind`.
+
+        Args:
+            key: The key, without the cache's prefix.
+            wait: Return only when the database has deleted the row.
 
         Raises:
-            HoldfastError: the cluster has not acknowledged the change.
-            NotStoredError: with `wait`: it has, but the database has refused it, or has not got it in time.
+            HoldfastError: The cluster did not acknowledge the change.
+            NotStoredError: With `wait`, the cluster has the change, but the database rejected it or did not
+                receive it in time.
         """
         name, caller = self._row_key(key, "remove"), self._caller()
         await caller.run(writer.write_behind(caller.cluster, name, None, wait=wait))
@@ -352,9 +399,13 @@ class Cached(Generic[K, V]):
         return self._name(key)
 
     async def write(self, key: K, value: V) -> None:
-        """Calls `store`, then invalidates the key. Raises StoreError, InvalidationError.
+        """Writes a value to the database by calling `store`, and then invalidates the key.
 
-        With `write_behind` it is `set`.
+        With `write_behind`, it is the same as `set`.
+
+        Raises:
+            StoreError: `store` raised an exception or timed out.
+            InvalidationError: The cluster did not confirm the invalidation.
         """
         if self._settings.write_behind:
             await self.set(key, value)
@@ -381,19 +432,21 @@ class Cached(Generic[K, V]):
         await self._writer.after_block(caller, scope, None)
 
     async def invalidate(self, *keys: K) -> None:
-        """Deletes keys. Loads in progress are not stored. In a transaction, it is repeated at the commit.
+        """Removes keys from the cache, and prevents loads in progress from storing them.
+
+        Inside a database transaction, the invalidation is repeated after the commit.
 
         Raises:
-            InvalidationError: the cluster has not confirmed it. This client retries it until it does.
+            InvalidationError: The cluster did not confirm the invalidation. The client keeps retrying it.
         """
         await self._invalidate(self._scope(keys))
 
     async def invalidate_all(self) -> None:
-        """As `invalidate`, for all keys of the prefix."""
+        """Invalidates every key of this cache, with the same guarantees as `invalidate`."""
         await self._invalidate(Scope(self._settings.prefix))
 
     async def invalidate_tags(self, *tags: Key) -> None:
-        """As `invalidate`, for the values with any of these tags, in all caches of the namespace."""
+        """Invalidates the values that have any of these tags, in all caches of the namespace."""
         keys = map(tag_keys.key_of, tag_keys.names_of(tags, math.inf))
         await self._invalidate(Scope(tag_keys.PREFIX, frozenset(keys)))
 

@@ -27,14 +27,16 @@ from holdfast.patterns._values import arguments
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 
-# By name and file: the import of the module, and the lines at which it defines cached functions of that name.
+# Maps a function's name and file to the module's spec and the lines that define cached functions of that
+# name.
 _definitions: dict[tuple[str, str], tuple[object, list[int]]] = {}
 
 
 class CachedFunction(Protocol[P, R_co]):
-    """A cached function. Its methods are those of `Cached`; await them if the function is async.
+    """A function decorated with `@cached`.
 
-    `invalidate` takes the arguments of the function.
+    It has the `counts`, `invalidate`, `invalidate_all`, `invalidate_tags` and `settled` members of `Cached`.
+    `invalidate` takes the function's own arguments. Await these methods if the function is async.
     """
 
     counts: Counter[str]
@@ -42,7 +44,7 @@ class CachedFunction(Protocol[P, R_co]):
 
     @property
     def __wrapped__(self) -> Callable[P, R_co]: ...
-    # As a method. Its type cannot show whether Python passes the instance, the class or neither.
+    # For use as a method. The type cannot express whether Python passes the instance, the class or neither.
     def __get__(self, instance: object, owner: type | None = None) -> CachedFunction[..., R_co]: ...
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
@@ -59,17 +61,28 @@ def cached(
     key: Callable[..., Key] | None = None,
     **options: Unpack[Options],
 ) -> Callable[[Callable[P, R_co]], CachedFunction[P, R_co]]:
-    """Caches the results of a function. At a miss it runs as part of the call, and raises its own exceptions.
+    """Returns a decorator that caches a function's results by its arguments.
 
-    A blocking client serves plain and async functions, an async client only async ones.
+    ```python
+    @cached(client, ttl=60)
+    async def price(product_id: int) -> int:
+        return await read_price(product_id)
+
+    await price(7)
+    await price.invalidate(7)
+    ```
+
+    On a miss, the function runs as part of the call, and its exceptions reach the caller unchanged. A
+    blocking client works with plain and async functions, and an asyncio client only with async functions.
 
     Args:
-        client: the client, or a function that returns the client of the process.
-        ttl: as for `Cached`.
-        prefix: the prefix of the keys. Default: the function's module and name.
-        key: receives the arguments and returns their key. Needed for methods, and for arguments that are no
-            values, such as a database session.
-        **options: as for `Cached`. `tags` receives the arguments, and `concurrency` is None by default.
+        client: A client, or a function that returns the current process's client.
+        ttl: How long a result stays fresh, as in `Cached`.
+        prefix: The prefix of the keys. Defaults to the function's module and name.
+        key: Takes the function's arguments and returns the cache key. It is required for methods, and for
+            arguments that are not plain values, such as a database session.
+        **options: The options of `Cached`. Here `tags` takes the function's arguments, and `concurrency`
+            defaults to None.
     """
 
     def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
@@ -78,7 +91,7 @@ def cached(
         if not callable(function):
             raise wrong_type("function", "a function", function, "`@cached(...)` directly above `def`")
         name = getattr(function, "__qualname__", "<>")
-        owner = getattr(function, "__self__", None)  # of a bound method; it is not among the arguments
+        owner = getattr(function, "__self__", None)  # a bound method's instance is not among the arguments
         if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
         start = _default_prefix(function) if prefix is None else prefix
@@ -145,13 +158,16 @@ class _Calls:
     async def invalidate(self, /, *args: Any, **kwargs: Any) -> None:
         wanted = self._wanted(_with_self(self._function, args), kwargs)
         scope = self.cache._scope([wanted.name])
-        if await transactions.tenant(is_async=False):  # Whichever tenant it is.
+        if await transactions.tenant(is_async=False):  # any tenant, so the request's thread is not needed
             scope = scope._replace(keys=frozenset([wanted.key, tags.key_of(_tag_of_all_tenants(wanted.key))]))
         await self.cache._invalidate(scope, (self._function, *args, *kwargs.values()))
 
 
 def _tag_of_all_tenants(key: bytes) -> str:
-    """An invalidation must reach every tenant's copy, because the function may read a shared table."""
+    """Returns the tag that all tenants' copies of a key share.
+
+    An invalidation must reach every copy, because the function may read a shared table.
+    """
     return hashlib.blake2b(key, digest_size=16).hexdigest()
 
 
@@ -174,7 +190,7 @@ def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
 
 
 def _signature(function: Any) -> inspect.Signature:
-    """From Python 3.14, `inspect` would evaluate annotations, whose names may not be defined yet."""
+    """Returns a signature without evaluating annotations, whose names may be undefined in Python 3.14."""
     if sys.version_info >= (3, 14):
         import annotationlib
 
@@ -183,7 +199,7 @@ def _signature(function: Any) -> inspect.Signature:
 
 
 def _default_prefix(function: Any) -> str:
-    """A module may use a name again, as for routes. The later functions are numbered."""
+    """Returns a function's default key prefix. Functions that reuse a name, as routes do, are numbered."""
     name, inner = f"{_module_of(function)}.{function.__qualname__}", inspect.unwrap(function)
     if not inspect.isfunction(inner):
         return f"{name}/"
@@ -198,7 +214,11 @@ def _default_prefix(function: Any) -> str:
 
 
 def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
-    """A plain decorator may run an async function itself, or pass its coroutine on. Only the result tells."""
+    """Wraps a function so that it raises InvalidError if it returns a coroutine.
+
+    A plain decorator may run an async function itself or pass its coroutine on, and only the result shows
+    which.
+    """
 
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -213,7 +233,7 @@ def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _module_of(function: Any) -> str:
-    """The name of the function's module. Every script is __main__, so a script gets its import name."""
+    """Returns the name of the function's module, using a script's import name instead of `__main__`."""
     name = str(function.__module__)
     if name not in {"__main__", "__mp_main__"}:
         return name

@@ -1,4 +1,4 @@
-"""Answers reads: from the cluster, from a load of the caller's own, or from one that it has waited for.
+"""Serves reads from the cluster, from the caller's own load, or from another caller's load.
 
 It runs in the caller's thread or task, and so do the serializer and the user's functions.
 """
@@ -35,7 +35,7 @@ from holdfast.types import Reading
 
 REFRESHES_MAX: Final = 1000  # keys at a time; further stale values wait for a later read
 REFRESH_SPREAD_S: Final = 0.5  # spreads the lease requests of processes that see the same stale value
-CLIENTS_MAX: Final = 8  # that a function for the client may return in turn
+CLIENTS_MAX: Final = 8  # how many different clients a client function may alternate between
 
 _NOTHING: Final[Fetched[Any]] = Fetched(None, "loader", 0.0, False)
 
@@ -44,7 +44,7 @@ Readings = dict[Wanted, Reading | None]
 
 
 class Reader:
-    """See the module docstring. One for each cache."""
+    """The read path of one cache."""
 
     def __init__(self, settings: Settings, counts: Counter[str], filler: Filler) -> None:
         self._settings, self._counts, self._filler = settings, counts, filler
@@ -58,7 +58,7 @@ class Reader:
         self.loads_of = loads_of
 
     async def fetch(self, caller: Caller, wanted: Wanted, loader: Loader) -> Fetched[Any]:
-        """One value. A plain hit takes the short way."""
+        """Fetches one value, with a fast path for hits that have no tags and need no refresh."""
         settings, began_ms, reading = self._settings, elapsed_ms(), None
         if not transactions.invalidated(wanted.key, loader.arguments):
             reading = await caller.read(wanted.key, bound_here(settings.bound_ms), settings.limit_s)
@@ -71,7 +71,10 @@ class Reader:
     async def read(
         self, caller: Caller, wanted: Sequence[Wanted], loader: Loader, *, is_first: bool
     ) -> Readings:
-        """is_first: later reads of a call decide who loads, so they are linearizable."""
+        """Reads the keys from the cluster, except any that the caller's transaction has invalidated.
+
+        Every read after the first of a call is linearizable, because it decides who loads.
+        """
         asked = [each for each in wanted if not transactions.invalidated(each.key, loader.arguments)]
         found = await self._read_keys(caller, [each.key for each in asked], is_first)
         return dict.fromkeys(wanted) | dict(zip(asked, found, strict=True))
@@ -83,7 +86,7 @@ class Reader:
         return await caller.run(caller.cluster.read_many(keys, bound_ms, limit_s))
 
     async def resolve(self, caller: Caller, readings: Readings, loader: Loader, began_ms: float) -> Found:
-        """The values for these readings. Loads the missing ones in one call, or waits for who does."""
+        """Returns the values for these readings, loading the missing ones or waiting for other loaders."""
         found: Found = {}
         limit_s, wait_s = self._settings.timeout_s, self._settings.wait_s
         for attempt in itertools.count():
@@ -109,7 +112,7 @@ class Reader:
     async def hits(
         self, caller: Caller, readings: Readings, loader: Loader, began_ms: float, *, is_first: bool = True
     ) -> Found:
-        """The readings that can be served. Starts the refreshes that are due."""
+        """Returns the values that these readings can serve, and starts any refreshes that are due."""
         entries = {each: entry for each, reading in readings.items() if (entry := entry_of(reading))}
         names = list({tag for entry in entries.values() for tag in entry.tags})
         asked = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]
@@ -136,12 +139,12 @@ class Reader:
         return found
 
     def _limit_life(self, caller: Caller, key: bytes, reading: Reading, entry: Entry) -> None:
-        """Another program has stored the value without a time to live. It must not stay for ever."""
+        """Gives a time to live to a value that another program stored without one."""
         cluster, ttl_ms = caller.cluster, entry.lifetime_ms(key, self._settings)
         caller.soon(lambda: cluster.shards.start(renew(cluster.client, key, reading.revision, ttl_ms)))
 
     def _hit(self, wanted: Wanted, reading: Reading, entry: Entry, loader: Loader) -> Fetched[Any] | None:
-        """None: the entry is not for this call, or cannot be decoded."""
+        """Decodes an entry, or returns None if it does not match this call or cannot be decoded."""
         if not entry.fits(wanted):
             return None
         try:
@@ -162,7 +165,11 @@ class Reader:
     # ---- misses ----
 
     def _turn(self, tickets: list[Ticket], loader: Loader) -> Turn:
-        """Waiting for a slot could deadlock a caller that holds one already, or a database connection."""
+        """Creates a load attempt for these tickets.
+
+        A caller that already holds a slot or a database connection needs no slot, because waiting for one
+        could deadlock.
+        """
         enclosing = enclosing_keys(self._settings.prefix)
         is_recursive = any(ticket.wanted.key in keys for keys in enclosing for ticket in tickets)
         with transactions.view(loader.arguments) as view:
@@ -204,7 +211,10 @@ class Reader:
         return reading.ttl_ms <= settings.stale_ms + ahead_ms and entry.data != ABSENT
 
     def _can_refresh(self, loader: Loader) -> bool:
-        """If not, a stale value counts as missing. A session among the arguments is its caller's alone."""
+        """Returns whether the loader can run in the background. If not, a stale value counts as missing.
+
+        A database session among the arguments may be used only by its caller.
+        """
         if not self._settings.refreshes or loader.kind == "none" or loader.is_bound_to_caller:
             return False
         with transactions.view(loader.arguments) as view:
@@ -258,7 +268,10 @@ class Reader:
 
 
 def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Settings) -> dict[bytes, Any]:
-    """The value of the load that the ticket has waited for, if the caller may have it. Raises its failure."""
+    """Returns the value of the load that a ticket waited for, if it is valid for this caller.
+
+    If that load failed with an error that applies to all callers, the error is raised.
+    """
     shared, seen = ticket.shared, ticket.seen
     # A load that began before this call may lack a write that has ended since.
     if shared is None or not (shared.current_ms > began_ms or (seen and seen.revision == shared.mark)):

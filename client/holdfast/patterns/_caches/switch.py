@@ -19,10 +19,16 @@ _is_bypassed = contextvars.ContextVar("holdfast_bypass", default=False)
 
 @contextlib.contextmanager
 def bypass() -> Iterator[None]:
-    """Within the block, reads of all caches call their functions and store nothing.
+    """Turns caching off within a `with` block, so that reads call their loaders and store nothing.
 
-    Invalidations are still sent, because others use the cache, but an outage does not make them raise.
-    HOLDFAST_CACHE=off does the same for a whole process.
+    ```python
+    with bypass():
+        user = await users.get(17)  # always reads the database
+    ```
+
+    Invalidations are still sent, because others use the cache, but they do not raise during an outage. Caches
+    with `write_behind` are not bypassed, because the database may be out of date. Setting
+    `HOLDFAST_CACHE=off` has the same effect for a whole process.
     """
     token = _is_bypassed.set(True)
     try:
@@ -32,7 +38,7 @@ def bypass() -> Iterator[None]:
 
 
 def is_off() -> bool:
-    """Raises InvalidError if the variable has an unknown value."""
+    """Returns whether caching is turned off. Raises InvalidError if `HOLDFAST_CACHE` is invalid."""
     word = os.environ.get(VARIABLE, "")
     if word and (word := word.strip().lower()) not in _ON | _OFF:
         raise invalid(VARIABLE, f"must be on or off, not {word!r}")

@@ -44,7 +44,7 @@ COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled
 
 
 class Writer:
-    """See the module docstring. One for each cache."""
+    """The write path of one cache."""
 
     def __init__(self, settings: Settings, filler: Filler) -> None:
         self._settings, self._filler = settings, filler
@@ -61,7 +61,7 @@ class Writer:
         return caller.cluster.invalidations.invalidate(scope, self._settings.limit_s, patience)
 
     def _at_commit(self, caller: Caller, scope: Scope) -> Awaitable[None] | None:
-        """It may run in any thread, so it does not wait as the caller that has registered it would."""
+        """Repeats an invalidation after a commit, which may run in any thread, not only the caller's."""
         return from_anywhere(caller.cluster, partial(self._begin, caller, scope, False))
 
     async def after_block(self, caller: Caller, scope: Scope, problem: BaseException | None) -> None:
@@ -75,7 +75,7 @@ class Writer:
             await self.invalidate(caller, scope)
 
     async def set(self, caller: Caller, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl) -> None:
-        """Stores a value. Whatever prevents that, the old value goes. Raises BadValueError."""
+        """Stores a value, or invalidates the old one if that fails for any reason. Raises BadValueError."""
         settings, cluster = self._settings, caller.cluster
         scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
         if not self._has_warned and loads.may_be_stored(cluster, settings):
@@ -93,7 +93,7 @@ class Writer:
             _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec, ttl, versions)
             if may_store and entry is not None and ttl_ms and len(versions) == len(wanted.tags):
                 put = partial(caching(cluster.client).put, wanted.key, entry.packed(), ttl_ms=ttl_ms)
-                is_stored = True  # or `write` invalidates it
+                is_stored = True  # from here on, `cluster.write` invalidates the key on failure
                 await caller.run(cluster.write(settings.prefix, wanted.key, put, settings.limit_s))
         finally:
             if not is_stored:
@@ -112,7 +112,11 @@ class Writer:
             await caller.in_background(self._write_beside(caller.background, source, key, store))
 
     async def _write_beside(self, caller: Caller, source: Source, key: bytes, store: partial[Any]) -> None:
-        """A store that is late is not cancelled: it may still commit, and must be followed by its delete."""
+        """Runs the write in a background task, and waits for `store` until the timeout.
+
+        A late `store` is not cancelled, because it may still commit and must then be followed by its
+        invalidation.
+        """
         steps = asyncio.Semaphore(0)
         work = self._write_here(caller, source, key, store, steps.release)
         task = self._filler.spawn(caller, work, f"{key!r} may stay outdated, as its store has not ended")
@@ -131,7 +135,7 @@ class Writer:
     async def _write_here(
         self, caller: Caller, source: Source, key: bytes, store: partial[Any], step: Callable[[], None]
     ) -> None:
-        """step: called before and after the store."""
+        """Takes a slot, calls `store` and invalidates the key. Calls `step` before and after `store`."""
         prefix, slots, holder = self._settings.prefix, source.slots, object()
         with transactions.view() as view:  # as for a load
             needs_slot = not (enclosing_keys(prefix) or view.has_written or view.since_ms < math.inf)
@@ -171,7 +175,10 @@ class Writer:
     # ---- writing behind ----
 
     async def probe(self, caller: Caller, source: Source, wanted: Wanted, loader: Loader) -> Any:
-        """What the loader gives now, without caching it. None if it fails: a write needs no database."""
+        """Returns the loader's current value without caching it.
+
+        Returns None if the loader fails, because a write-behind write must work without the database.
+        """
         settings, slots, holder = self._settings, source.slots, object()
         if loader.kind == "none" or source.refusal(wanted.key) or enclosing_keys(settings.prefix):
             return None
@@ -202,7 +209,7 @@ async def prepare_behind(
     caller: Caller, key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings,
     probe: Callable[[], Awaitable[Any]],
 ) -> tuple[bytes, int]:  # fmt: skip
-    """The value as the table gets it, without a header, and its time to live. Raises BadValueError."""
+    """Returns a write-behind value, encoded without a header, and its TTL. Raises BadValueError."""
     if value is None:
         raise invalid("value", "may not be None with `write_behind`: to delete the row, use `remove`")
     data, ttl = codec.encode_bare(value, key), settings.ttl_of if ttl is None else ttl
@@ -215,7 +222,7 @@ async def prepare_behind(
 
 
 async def _cached(caller: Caller, key: bytes, codec: Codec) -> tuple[Any, bytes] | None:
-    """The value of the key and its stored form, if this program can read them."""
+    """Returns the key's cached value and its stored bytes, or None if this program cannot read them."""
     with contextlib.suppress(PermissionDeniedError):
         if entry := entry_of(await caller.run(caller.cluster.client.get(key))):
             with contextlib.suppress(Exception):  # as for a hit
@@ -226,7 +233,10 @@ async def _cached(caller: Caller, key: bytes, codec: Codec) -> tuple[Any, bytes]
 async def write_behind(
     cluster: Cluster, key: bytes, prepared: tuple[bytes, int] | None, *, wait: bool
 ) -> None:
-    """Without `prepared` it removes the key. Raises HoldfastError, NotStoredError: it is the only copy."""
+    """Writes a write-behind key, or removes it if `prepared` is None.
+
+    Failures raise HoldfastError or NotStoredError, because the cluster holds the only copy of the change.
+    """
     client = cluster.client
     await _check_stored(client, key)
     try:
@@ -239,7 +249,7 @@ async def write_behind(
     try:
         if wait:
             await client.changes.wait(key, revision)
-    except HoldfastError as problem:  # it would claim that nothing has happened
+    except HoldfastError as problem:  # this error would wrongly suggest that nothing has changed
         raise NotStoredError(
             f"{key!r} is changed in the cluster, but not in the database: {problem}"
         ) from problem
@@ -248,7 +258,7 @@ async def write_behind(
 async def _check_stored(client: Client, key: bytes) -> None:
     if await is_stored(client, key):
         return
-    # The news of a consumer may still be on its way.
+    # This client may not have heard of a new consumer yet.
     if not any(each.stores and key.startswith(each.prefix) for each in await client.changes.list()):
         message = f"nothing would store {key!r} of namespace {client.namespace}, so it is not changed"
         raise error(Reason.UNKNOWN_CONSUMER, f"{message}: run `holdfast write-behind create` first")

@@ -1,1 +1,1 @@
-"""How a missing value is loaded once and stored, and the form of its entry. See docs/design/caching.md."""
+"""Loads each missing value once, and stores it as a cache entry. See docs/design/caching.md."""

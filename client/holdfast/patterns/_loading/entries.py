@@ -22,13 +22,13 @@ NO_TAGS: Final[Mapping[str, str]] = {}
 
 
 class Fetched(NamedTuple, Generic[V]):
-    """A value and where it came from.
+    """A value and where it came from, returned by `Cached.fetch`.
 
     Attributes:
-        value: None if the loader has found nothing.
-        source: "memory" (the near cache), "cluster" or "loader".
-        age_s: seconds since it was stored.
-        stale: it is older than its `ttl`, or was stored without one and so has no known age.
+        value: The value, or None if the loader found nothing.
+        source: One of "memory" (the near cache), "cluster" and "loader".
+        age_s: The seconds since the value was stored.
+        stale: Whether the value is older than its `ttl`, or was stored without one and so has an unknown age.
     """
 
     value: V | None
@@ -38,13 +38,13 @@ class Fetched(NamedTuple, Generic[V]):
 
 
 class Wanted(NamedTuple):
-    """A value that a caller asks for.
+    """A request for one cached value.
 
     Attributes:
-        key: in the cluster.
-        name: the caller's key.
-        tags: those that its entry must have.
-        shape: separates calls that have the same key; see `arguments.shape_of`.
+        key: The full key in the cluster.
+        name: The key as the caller gave it.
+        tags: The tags that the entry must have.
+        shape: Distinguishes calls that have the same key; see `arguments.shape_of`.
     """
 
     key: bytes
@@ -57,8 +57,8 @@ class Entry(NamedTuple):
     """A serialized value and its header.
 
     Attributes:
-        ttl_ms: its own `ttl`; 0: that of the cache.
-        tags: with the version that each had before the value was loaded.
+        ttl_ms: The entry's own `ttl`, or 0 to use the cache's.
+        tags: The version that each tag had before the value was loaded.
     """
 
     data: bytes
@@ -77,7 +77,7 @@ class Entry(NamedTuple):
         return has_tags and self.shape in ("", wanted.shape)
 
     def fresh_ms(self, key: bytes, settings: Settings) -> int:
-        """For how long after it was stored it is fresh."""
+        """Returns how long the entry stays fresh after it is stored."""
         if self.data != ABSENT:
             return self.ttl_ms or jittered(settings.ttl_ms, key, settings.jitter)
         if settings.negative_ms is not None:
@@ -85,12 +85,12 @@ class Entry(NamedTuple):
         return min(self.ttl_ms or settings.ttl_ms, NEGATIVE_MS)
 
     def lifetime_ms(self, key: bytes, settings: Settings) -> int:
-        """Its time to live in the cluster. 0: it is not stored."""
+        """Returns the entry's time to live in the cluster, or 0 if it must not be stored."""
         return self.fresh_ms(key, settings) + (0 if self.data == ABSENT else settings.stale_ms)
 
 
 def entry_of(reading: Reading | None) -> Entry | None:
-    """None: the key is not available, missing or loading."""
+    """Parses a reading. Returns None if the key is unavailable, missing, loading or unreadable."""
     if reading is None or reading.value is None or reading.value == LOADING:
         return None
     if not reading.value.startswith(ENTRY):

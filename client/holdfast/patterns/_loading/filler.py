@@ -35,7 +35,7 @@ DEPTH_MAX: Final = 30  # nested async loads in one task; its stack has room for 
 
 
 class Filler:
-    """See the module docstring. One for each cache."""
+    """Runs the loader of one cache, in the caller or in the background."""
 
     def __init__(self, settings: Settings, counts: Counter[str]) -> None:
         self.packer = Packer(settings)
@@ -43,7 +43,7 @@ class Filler:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def spawn(self, caller: Caller, work: Coroutine[Any, Any, T], loss: str) -> asyncio.Task[T]:
-        """Starts a task that outlives its caller. loss: if the client closes before its end."""
+        """Starts a task that outlives its caller. `loss` is logged if the client closes before it ends."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -54,7 +54,7 @@ class Filler:
         return task
 
     async def settled(self) -> None:
-        """Waits for those tasks."""
+        """Waits for the tasks that `spawn` has started on the running loop."""
         while tasks := [task for task in list(self._tasks) if task.get_loop() is asyncio.get_running_loop()]:
             await asyncio.wait(tasks)
 
@@ -70,7 +70,10 @@ class Filler:
             raise turn.problem
 
     async def _fill_beside(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
-        """A thread cannot be stopped, so its load outlives the caller, and its value is stored."""
+        """Runs the load in a background task, and waits for it until the timeout.
+
+        A thread cannot be stopped, so its load outlives the caller and its value is still stored.
+        """
         key, turn.is_detached = turn.mine[0].wanted.key, True
         task = self.spawn(caller, self._fill_here(caller, loads, turn, loader), f"{key!r} is not cached")
         task.add_done_callback(lambda _: caller.soon(lambda: loads.end(turn)))

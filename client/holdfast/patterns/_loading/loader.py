@@ -37,17 +37,17 @@ def enclosing(prefix: bytes, keys: frozenset[bytes]) -> Iterator[None]:
 
 
 def enclosing_keys(prefix: bytes) -> list[frozenset[bytes]]:
-    """The keys of each such block of this cache around the current code."""
+    """Returns the keys of each of this cache's loads and stores that enclose the current code."""
     return [keys for known, keys in _enclosing.get() if known == prefix]
 
 
 def depth() -> int:
-    """The number of such blocks of all caches around the current code."""
+    """Returns how many loads and stores, of any cache, enclose the current code."""
     return len(_enclosing.get())
 
 
 def bound_here(bound_ms: int | None) -> int | None:
-    """None inside a loader, where a stale hit would be cached again for a whole `ttl`."""
+    """Returns `bound_ms`, or None inside a loader, where a stale hit would be cached for another `ttl`."""
     return None if _enclosing.get() else bound_ms
 
 
@@ -62,21 +62,28 @@ def is_async(function: object) -> bool:
 
 
 def enforces_timeout(caller: Caller, settings: Settings) -> bool:
-    """That takes another thread, whose connection would use the rows of another tenant."""
+    """Returns whether `load_timeout` applies to this caller.
+
+    It does not if the caller's thread has selected a tenant. Enforcing it takes another thread, whose
+    connection would see a different tenant's rows.
+    """
     return settings.timeout_s is not None and not (
         isinstance(caller, ThreadCaller) and transactions.has_tenant()
     )
 
 
 def runs_in_caller(caller: Caller, function: object, settings: Settings) -> bool:
-    """A plain function would stop an event loop, and a thread cannot leave one that is late."""
+    """Returns whether the function can run in the caller's own thread or task.
+
+    A plain function would block an event loop, and a thread cannot abandon a function that times out.
+    """
     if isinstance(caller, ThreadCaller):
         return not is_async(function) and not enforces_timeout(caller, settings)
     return is_async(function)
 
 
 async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] | None) -> Any:
-    """Returns what `call` returns, even if that is awaitable. A new thread has no old transaction."""
+    """Runs `call` in a new thread, which has no old transaction, and returns its result unawaited."""
 
     def job() -> Any:
         try:
@@ -99,15 +106,16 @@ def logged_cleanup() -> Iterator[None]:
 
 
 class Loader(NamedTuple):
-    """How one call gets its missing values.
+    """Describes how one call loads its missing values.
 
     Attributes:
-        kind: what the function is called with: a key, a list of keys, or `args` and `kwargs`. The last kind
-            is the caller's own function, whose exceptions are neither wrapped nor shared with other callers.
-            "none": the cache has no loader, so a missing value is None.
-        ttl: of this call; None: that of the cache.
-        copied: returns the loader for a refresh, which runs after the call has returned.
-        is_bound_to_caller: the function may depend on the caller's thread, so it never runs as a refresh.
+        kind: Whether the function takes one key ("key"), a list of keys ("keys"), or `args` and `kwargs`
+            ("call"). A "call" is the caller's own function, whose exceptions are neither wrapped nor shared
+            with other callers. With "none", the cache has no loader and a missing value is None.
+        ttl: The `ttl` for this call, or None to use the cache's.
+        copied: Returns the loader for a refresh, which runs after the call has returned.
+        is_bound_to_caller: Whether the function may depend on the caller's thread, and so never runs as a
+            refresh.
     """
 
     function: Callable[..., Any]
@@ -121,18 +129,18 @@ class Loader(NamedTuple):
 
     @property
     def arguments(self) -> tuple[object, ...]:
-        """Where a database session may be."""
+        """The function and its arguments, which are searched for database sessions."""
         return (self.function, *self.args, *self.kwargs.values())
 
     def bound(self, wanted: list[Wanted]) -> Callable[[], Any]:
-        """The function with its arguments."""
+        """Returns the function with its arguments bound."""
         if self.kind == "call":
             return partial(self.function, *self.args, **self.kwargs)
         names = [each.name for each in wanted]
         return partial(self.function, names if self.kind == "keys" else names[0])
 
     def answer_to(self, problem: Exception, key: bytes, settings: Settings) -> Exception | None:
-        """What all callers of the key get if the function raises. None: the exception is for one caller."""
+        """Returns the error that all callers of the key get, or None if it concerns only this caller."""
         if isinstance(problem, settings.passes):
             return problem
         if self.kind == "call":
@@ -155,7 +163,7 @@ class Loader(NamedTuple):
 
 
 class Prepared(NamedTuple):
-    """What the caller gets, the entry for others, and its time to live; 0: it is not stored."""
+    """The value for the caller, the entry for others, and its time to live (0 if it is not stored)."""
 
     value: Any
     entry: Entry | None
@@ -172,7 +180,7 @@ class Packer:
     def prepare(
         self, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl, tags: Mapping[str, str]
     ) -> Prepared:
-        """Raises BadValueError, and what a function for the `ttl` raises."""
+        """Serializes a value and computes its TTL. Raises BadValueError, or what a `ttl` function raises."""
         data, value = codec.encode(value, wanted.key)
         if data is None:
             return Prepared(value, None, 0)

@@ -41,10 +41,10 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import is_outage, log
 from holdfast.types import Level, Reading
 
-# Loads that end without a value would make callers queue up, each for all before it. So a caller stops
-# waiting for other processes after this many, and for this process after one more.
+# If loads kept ending without a value, each caller would wait for all callers before it. A caller therefore
+# stops waiting for other processes after this many attempts, and for its own process after one more.
 ATTEMPTS_MAX: Final = 2
-WAITS_MAX: Final = 32  # at a time, for one load
+WAITS_MAX: Final = 32  # concurrent waits for write-behind in one load
 
 
 def _waits_for_processes(turn: Turn) -> bool:
@@ -52,10 +52,10 @@ def _waits_for_processes(turn: Turn) -> bool:
 
 
 class Loads:
-    """The loads of one cache through one client.
+    """Coordinates the loads of one cache through one client.
 
     Attributes:
-        obstacle: why the cluster has not taken the latest value that it has not taken.
+        obstacle: The most recent reason why the cluster did not accept a value.
     """
 
     def __init__(self, cluster: Cluster, settings: Settings, counts: Counter[str]) -> None:
@@ -147,7 +147,7 @@ class Loads:
             self._not_taken(key, problem)
 
     async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
-        """Its revision. 0: the key has changed."""
+        """Writes the loading marker and returns its revision, or 0 if the key has changed."""
         try:
             return (
                 await caching(self._client).compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)
@@ -168,7 +168,7 @@ class Loads:
                 await self._client.delete(key, if_revision=mark)
         elif mark:
             ticket.mark, ticket.claim = mark, (key, mark)
-        elif _waits_for_processes(turn):  # another one was faster
+        elif _waits_for_processes(turn):  # another process was faster
             ticket.awaited = self._poll(key)
             ticket.awaited.add_done_callback(lambda _: self._share(ticket, None))
 
@@ -194,7 +194,7 @@ class Loads:
             await wait_until_stored(self._cluster, keys, self._settings, is_refresh=turn.is_refresh)
         except NotStoredError as problem:
             self._counts["failures"] += 1
-            if len(turn.mine) == 1:  # or those who wait for this turn would each wait as long again
+            if len(turn.mine) == 1:  # otherwise each waiter would repeat the same wait
                 self._share(turn.mine[0], Shared(problem, math.inf))
             raise
 
@@ -205,7 +205,7 @@ class Loads:
             await asyncio.gather(*renewals, return_exceptions=True)
 
     async def claim_refresh(self, turn: Turn) -> None:
-        """As `claim`, for values that exist. Drops the tickets of those that changed or that others refresh.
+        """Claims existing values for a refresh, skipping any that changed or are being refreshed.
 
         The lease is left to expire, so other processes do not retry a failed refresh immediately.
         """
@@ -230,7 +230,7 @@ class Loads:
     # ---- waiting for others ----
 
     def _poll(self, key: bytes) -> asyncio.Future[Shared | None]:
-        """Ends when no other process claims the key. All callers of this process share it."""
+        """Returns a future, shared within this process, that completes when the key is no longer claimed."""
 
         async def poll() -> Shared | None:
             for pause in pauses(self._settings.wait_s):
@@ -263,7 +263,7 @@ class Loads:
     # ---- after the load ----
 
     def overdue(self, turn: Turn, problem: LoadTimeoutError) -> None:
-        """The load continues, and may still store its value, but no caller waits for it any longer."""
+        """Fails the waiters of a load that timed out. The load continues and may still store its value."""
         self._failed(turn, problem)
         if turn.renewer is not None:
             turn.renewer.cancel()
@@ -274,7 +274,7 @@ class Loads:
             ticket.claim = None
 
     def end(self, turn: Turn) -> dict[Ticket, asyncio.Task[None]]:
-        """Starts to store what was loaded and to give up what was not. May be called more than once."""
+        """Starts storing the loaded values and releasing the other claims. May be called more than once."""
         if turn.is_ended:
             return {}
         turn.is_ended, turn.is_marking = True, False
@@ -297,7 +297,7 @@ class Loads:
         return storing
 
     async def finish(self, turn: Turn) -> None:
-        """As `end`, and waits until the values are stored, so that the caller's next read finds them."""
+        """Calls `end` and waits until the values are stored, so that the caller's next read finds them."""
         storing = self.end(turn)
         try:
             await self._wait_for(storing)
@@ -388,7 +388,10 @@ class Loads:
 
 
 def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
-    """Whether write-behind may have keys of this cache. Until it connects, a client has only the option."""
+    """Returns whether write-behind may store keys of this cache.
+
+    Until the client has connected, only the `write_behind` option can tell.
+    """
     prefixes = cluster.client._backend.stored_prefixes(cluster.client.namespace)
     if not prefixes:
         return prefixes is None and settings.write_behind
@@ -398,7 +401,10 @@ def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
 async def wait_until_stored(
     cluster: Cluster, keys: list[bytes], settings: Settings, *, is_refresh: bool = False
 ) -> None:
-    """Or refused, which is final: the row is then right. Raises NotStoredError."""
+    """Waits until the keys' queued changes are stored or finally refused, so that their rows are current.
+
+    Raises NotStoredError if that cannot be confirmed.
+    """
     for first in range(0, len(keys), WAITS_MAX):
         waits = [_wait(cluster, key, settings, is_refresh) for key in keys[first : first + WAITS_MAX]]
         for problem in await asyncio.gather(*waits, return_exceptions=True):

@@ -29,13 +29,13 @@ def is_placeholder(reading: Reading) -> bool:
 
 
 def placeholder_ms(unchanged_ms: float) -> int:
-    """The time to live for a placeholder, from which others learn since when the key is unchanged."""
+    """Returns a placeholder's time to live, which tells others how long the key has been unchanged."""
     age_ms = 0 if unchanged_ms == math.inf else int(elapsed_ms() - unchanged_ms)
     return PLACEHOLDER_MS - min(age_ms, PLACEHOLDER_MS // 2)
 
 
 class Ages:
-    """Knows since when keys have had their revision."""
+    """Tracks how long keys are known to have had their revisions."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[tuple[bytes, int], float] = OrderedDict()
@@ -49,6 +49,6 @@ class Ages:
         return since_ms
 
     def read(self, key: bytes, reading: Reading, full_ttl_ms: int) -> float:
-        """As `saw`, for a key that was written with this time to live."""
+        """Records a reading like `saw`, deriving its age from how much of `full_ttl_ms` has elapsed."""
         age_ms = full_ttl_ms - reading.ttl_ms - 1 if reading.ttl_ms else 0
         return self.saw(key, reading.revision, max(0, age_ms))

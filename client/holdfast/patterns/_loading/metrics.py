@@ -20,12 +20,15 @@ _exported: dict[object, _Metrics] = {}  # by registry
 
 
 def export_metrics(registry: Any = None) -> None:
-    """Reports the reads and loads of all caches to Prometheus. Needs the package prometheus-client.
+    """Exports Prometheus metrics for the reads and loads of all caches in this process.
 
-    Call it once, before or after the caches are created. The metrics are in docs/guide/caching.md.
+    Call it once, before or after creating the caches. The metrics are listed in docs/guide/caching.md.
 
     Args:
-        registry: a `prometheus_client.CollectorRegistry`. Default: the global one.
+        registry: A `prometheus_client.CollectorRegistry`. Defaults to the global registry.
+
+    Raises:
+        ImportError: The `prometheus-client` package is not installed.
     """
     try:
         from prometheus_client import REGISTRY, Counter, Histogram  # only programs that ask for it need it

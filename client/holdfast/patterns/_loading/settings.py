@@ -21,7 +21,7 @@ Exceptions = tuple[type[Exception], ...]
 FOR_EVER_MS: Final = TTL_MS_MAX // 4  # a value without any time to live counts as stale
 NEGATIVE_MS: Final = 5000
 REFRESH_AHEAD: Final = 0.2
-WAIT_S: Final = 30.0  # for the loads of others, without `load_timeout`
+WAIT_S: Final = 30.0  # how long to wait for other callers' loads if there is no `load_timeout`
 
 
 class Options(TypedDict, total=False):
@@ -53,7 +53,7 @@ def check_function(function: object, field: str) -> None:
 
 
 def fresh_ms(ttl: Seconds | None, field: str = "ttl") -> int:
-    """The `ttl` of one call or result. 0: it is too short to cache the value."""
+    """Converts the `ttl` of a call or result to milliseconds, or to 0 if it is too short to cache."""
     if ttl is None:
         return FOR_EVER_MS
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
@@ -76,13 +76,13 @@ def _exceptions(given: Exceptions, field: str) -> Exceptions:
 
 
 class Settings:
-    """See `Cached` for the meaning of each. Raises InvalidError.
+    """The validated options of a cache, which `Cached` documents. Invalid options raise InvalidError.
 
     Attributes:
-        ttl_ms: that of entries which do not name their own.
-        ttl_of: the `ttl` if it is a function of the result.
-        wait_s: how long a caller waits for the loads of others.
-        minds_transactions: False: a value is stored even if its transaction is old, or its loader writes.
+        ttl_ms: The `ttl` of entries that do not have their own.
+        ttl_of: The `ttl` option, if it is a function of the value.
+        wait_s: How long a caller waits for other callers' loads.
+        minds_transactions: If False, a value is stored even if its transaction is old or its loader writes.
     """
 
     minds_transactions = True

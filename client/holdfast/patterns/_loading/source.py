@@ -12,7 +12,10 @@ from holdfast.patterns._errors import CircuitOpenError
 from holdfast.patterns._loading.settings import WAIT_S, Settings
 
 BYPASSING_MAX: Final = 32
-"""Without `concurrency`, only loads that bypass the cache take slots, and they never fail for lack of one."""
+"""The number of slots without `concurrency`.
+
+Only loads that bypass the cache then take a slot, and they never fail for lack of one.
+"""
 _FAILURE_NAMES: Final = frozenset({
     "OperationalError", "InterfaceError",  # the drivers of PEP 249, and the ORMs above them
     "PostgresConnectionError", "OperatorInterventionError", "InsufficientResourcesError",  # asyncpg
@@ -22,7 +25,7 @@ _FAILURE_NAMES: Final = frozenset({
 
 
 def is_failure(problem: BaseException, settings: Settings) -> bool:
-    """Whether the database has failed. Other exceptions are its answers, or mistakes of the program."""
+    """Returns whether an exception means that the database failed, rather than being a result or a bug."""
     if isinstance(problem, settings.passes):
         return False
     if isinstance(problem, (socket.gaierror, *settings.failures)):
@@ -33,7 +36,7 @@ def is_failure(problem: BaseException, settings: Settings) -> bool:
 
 
 class Slots:
-    """Limits the calls at a time. Unlike a semaphore it knows its holders, so `release` is always safe."""
+    """Limits concurrent calls. Unlike a semaphore, it tracks its holders, so `release` is always safe."""
 
     def __init__(self, settings: Settings) -> None:
         self.wait_s = settings.timeout_s or WAIT_S
@@ -47,7 +50,7 @@ class Slots:
         return len(self._holders) >= self._most
 
     async def take(self, holder: object, *, is_bypassing: bool = False) -> bool:
-        """False: none became free in time. `release` must follow, however this ends."""
+        """Acquires a slot, or returns False on timeout. The caller must call `release` in every case."""
         if not (self._is_for_all or is_bypassing):
             return True
         if not self.are_taken:
@@ -58,7 +61,7 @@ class Slots:
         return admitted.done() or not self._is_for_all
 
     def let_in(self, holder: object) -> None:
-        """Ends its wait, also beyond the limit."""
+        """Gives a waiting holder a slot, even if that exceeds the limit."""
         if holder in self._waiting:
             self._holders.add(holder)
             self._waiting.pop(holder).set_result(None)
@@ -71,10 +74,11 @@ class Slots:
 
 
 class Source:
-    """The breaker opens for all keys when loads of `breaker_failures` different keys have failed in a row.
+    """The circuit breaker and concurrency limit for a cache's database.
 
-    It opens for one key when that key has failed this often, so one bad row does not stop the others.
-    While it is open, one probe passes in each pause. A success closes it.
+    The breaker opens for all keys when loads of `breaker_failures` different keys have failed in a row. It
+    opens for a single key when that key has failed as often, so that one bad row does not stop the others.
+    While it is open, one probe passes per pause, and a success closes it.
     """
 
     def __init__(self, clock_ms: Callable[[], float], settings: Settings) -> None:
@@ -90,7 +94,7 @@ class Source:
         return max(len(self._failed), self._failed[key]) >= self._failures_max
 
     def refusal(self, key: bytes) -> CircuitOpenError | None:
-        """The error to raise if the breaker is open for the key; otherwise None. Any thread may call it."""
+        """Returns the error to raise if the breaker is open for the key, or None. Any thread may call it."""
         left_s = (self._probe_at - self._clock_ms()) / 1000
         if key in self._failed and len(self._failed) >= self._failures_max:
             left_s += self._pause_ms / 2000  # or one bad key could take every probe
@@ -101,7 +105,7 @@ class Source:
         )
 
     def admit(self, key: bytes) -> None:
-        """Call it just before a load. Raises CircuitOpenError."""
+        """Lets a load through the breaker, or raises CircuitOpenError. Call it just before the load."""
         if refusal := self.refusal(key):
             raise refusal
         if self._is_open(key):

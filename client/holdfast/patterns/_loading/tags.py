@@ -23,11 +23,11 @@ from holdfast.types import Level, Reading
 
 PREFIX: Final = b"holdfast/tag/"
 TTL_MS: Final = 30 * 86_400_000  # a load in its second half restarts it
-TAGS_MAX: Final = 100  # of one entry
+TAGS_MAX: Final = 100  # per entry
 
 
 def names_of(given: Iterable[Key], most: float = TAGS_MAX) -> tuple[str, ...]:
-    """Raises InvalidError."""
+    """Returns the tags as sorted, unique strings. Raises InvalidError if they are invalid or too many."""
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
         raise wrong_type("tags", "a list of tags", given, "[tag]")
     keys = {full_key(PREFIX, tag, "tag") for tag in given}

@@ -1,4 +1,4 @@
-"""One attempt of a caller to get missing values: what it and the client's event loop tell each other."""
+"""The state of one attempt to load missing values, shared by the caller and the client's event loop."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from holdfast.types import Reading
 
 
 class Shared(NamedTuple):
-    """The result of a load, for the callers in this process that have waited for it.
+    """The result of a load, shared with the callers in this process that waited for it.
 
     Attributes:
-        current_ms: it is current for callers that began before this time.
-        mark: it is also current for callers that saw the marker with this revision. With a mark, both are
-            known only of the key, not of any tags.
+        current_ms: The result is current for callers that began before this time.
+        mark: The result is also current for callers that saw the marker with this revision. If a mark is set,
+            both guarantees cover only the key, not its tags.
     """
 
     found: Entry | Exception
@@ -31,7 +31,7 @@ class Ticket:
     """One key of a turn. The caller either loads it, or waits for `awaited`."""
 
     wanted: Wanted
-    seen: Reading | None  # None: the cluster was not asked, or has not answered
+    seen: Reading | None  # None if the key was not read or the cluster did not respond
 
     # Set by `Loads`:
     awaited: asyncio.Future[Shared | None] | None = None
@@ -39,28 +39,29 @@ class Ticket:
     shared: Shared | None = None
     mark: int = 0  # the revision on which the value may be stored
     claim: tuple[bytes, int] | None = None  # the key and revision that tell other processes to wait
-    unchanged_ms: float = math.inf  # since when the key was not invalidated
+    unchanged_ms: float = math.inf  # the key has not been invalidated since this time
     tags: Mapping[str, str] = field(default_factory=dict)
-    tags_ms: float = -math.inf  # since when its tags were not
+    tags_ms: float = -math.inf  # its tags have not been invalidated since this time
     started_ms: float = 0.0
     stored_ms: float | None = None  # when the store was sent, if it has succeeded
 
     # Set by the caller after its load:
     value: Any = None
-    entry: Entry | None = None  # None: it cannot be serialized
-    ttl_ms: int = 0  # 0: do not store it
+    entry: Entry | None = None  # None if the value cannot be serialized
+    ttl_ms: int = 0  # 0 if the value must not be stored
 
 
 @dataclass(eq=False, slots=True)
 class Turn:
-    """See the module docstring.
+    """One attempt by a caller to load, or wait for, a set of missing values.
 
     Attributes:
-        since_ms: the age of the caller's transactions; see `transactions.View`.
-        is_private: what the caller loads is neither stored nor shared, and it waits for no other load.
-        needs_slot: it counts towards `concurrency`.
-        attempt: the number of loads of others that the caller has waited for in vain.
-        is_overdue: the caller has waited too long for others.
+        since_ms: The time of the caller's oldest database snapshot; see `transactions.View`.
+        is_private: Whether the loaded values are neither stored nor shared. Such a caller waits for no other
+            load.
+        needs_slot: Whether the load counts towards `concurrency`.
+        attempt: How many other loads the caller has already waited for without getting a value.
+        is_overdue: Whether the caller has waited too long for other loads.
     """
 
     tickets: list[Ticket]
@@ -74,7 +75,7 @@ class Turn:
     # Set by `Loads`:
     is_marking: bool = True  # a marker that arrives later is of no use
     is_ended: bool = False
-    began_ms: float = 0.0  # of the load
+    began_ms: float = 0.0  # when the load began
     renewer: asyncio.Task[None] | None = None
 
     # Set by the caller:
@@ -87,5 +88,5 @@ class Turn:
 
     @property
     def mine(self) -> list[Ticket]:
-        """Those that the caller loads."""
+        """The tickets that this caller loads itself."""
         return [ticket for ticket in self.tickets if ticket.awaited is None]

@@ -23,14 +23,14 @@ from holdfast.patterns._locks.leases import Lease
 from holdfast.patterns._outages.callers import Caller, finished
 
 GIVE_BACK_S: Final = 0.5
-"""How long a caller that is interrupted, or did not get the lock, waits for the release. That continues."""
+"""How long an interrupted or unsuccessful caller waits for the release, which continues without it."""
 COLLECT_PAUSE_S: Final = 10.0  # between two collections, which stop the whole process
 
 _collected_at = -math.inf
 
 
 class Block:
-    """What the blocks of threads and tasks share."""
+    """The base class of the lock blocks for threads and for tasks."""
 
     def __init__(self, caller: Caller, permits: Permits) -> None:
         self.claim = Claim(caller.cluster.client, permits)
@@ -48,7 +48,7 @@ class Block:
 
 
 class ThreadBlock(Block):
-    """A thread cannot be cancelled, so it learns of a lost lease when it asks, or at the end."""
+    """A block in a thread. It cannot be cancelled, so it notices a lost lease only at a check or on exit."""
 
     def enter(self, wait_s: float, *, in_generator: bool) -> Lease:
         async def take() -> Lease:
@@ -86,7 +86,7 @@ class TaskBlock(Block):
         self.is_running = False
         self._loop = asyncio.get_running_loop()
         self._task: weakref.ref[asyncio.Task[Any]] | None = None  # its traceback could keep a generator alive
-        self._cancellations = 0  # that the task had before
+        self._cancellations = 0  # the task's cancellation count before the block
         self._has_cancelled = False
 
     async def enter(self, wait_s: float) -> Lease:
@@ -98,7 +98,7 @@ class TaskBlock(Block):
             raise
 
     def continue_here(self) -> None:
-        """The block runs in the current task from now on."""
+        """Makes the current task the holder of the block."""
         task = asyncio.current_task()
         assert task is not None
         if task is not self._holder():
@@ -136,7 +136,7 @@ class TaskBlock(Block):
             self.claim.end()
 
     def _is_leaving(self) -> bool:
-        """Whether the holder is cancelled, and can still leave the block while the client closes."""
+        """Returns whether the holder was cancelled and can still leave the block while the client closes."""
         holder = self._holder()
         if holder is None or running_loop() is not self._loop or holder is asyncio.current_task():
             return False

@@ -45,10 +45,12 @@ class Permits(NamedTuple):
 
 
 class Claim:
-    """Any thread may create it and call `end`. Its coroutines run on the client's event loop.
+    """One caller's claim to a lock or permit.
+
+    Any thread may create it and call `end`. Its coroutines run on the client's event loop.
 
     Attributes:
-        was_lost: the lease had ended before the claim did.
+        was_lost: Whether the lease ended before the claim did.
     """
 
     def __init__(self, client: Client, permits: Permits) -> None:
@@ -66,7 +68,11 @@ class Claim:
         self._given_back: asyncio.Future[None] = self._loop.create_future()
 
     async def take(self, wait_s: float, is_leaving: Callable[[], bool] = lambda: False) -> Lease:
-        """Takes a permit. is_leaving: whether `end` will follow soon; a client that closes then waits."""
+        """Acquires a permit, or raises LockTimeoutError after `wait_s`.
+
+        `is_leaving` returns whether `end` will follow soon, in which case a closing client waits for the
+        release.
+        """
         client, name = self._client, self._permits.name
         client._home.finish_before_close(
             self._given_back,
@@ -118,7 +124,7 @@ class Claim:
         return None
 
     def end(self) -> None:
-        """Starts to give everything back. It takes no lock, so the garbage collector may call it."""
+        """Starts releasing everything. It takes no lock, so the garbage collector may call it."""
         if self.lease is not None and not self.lease._is_given_up:
             self.was_lost, self.lease._is_given_up = not self.lease.is_held, True
         if self._giving_back is None:
@@ -127,7 +133,7 @@ class Claim:
                 self._loop.call_soon_threadsafe(self._start_giving_back)
 
     async def given_back(self, limit_s: float | None) -> None:
-        """Waits for what `end` has started."""
+        """Waits for the release that `end` has started."""
         await asyncio.wait([self._given_back], timeout=limit_s)
 
     def _start_giving_back(self) -> None:
@@ -136,7 +142,7 @@ class Claim:
             self._giving_back.add_done_callback(lambda _: self._given_back.set_result(None))
 
     async def _give_back(self) -> None:
-        """If the cluster does not answer, the keys expire."""
+        """Deletes every key that this claim may hold. If the cluster does not respond, they expire."""
         client = self._client
         if (lease := self.lease) is not None:
             lease._keeper.cancel()

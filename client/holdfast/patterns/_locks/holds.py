@@ -1,4 +1,4 @@
-"""What `hold()` returns: a context manager and a decorator.
+"""The context manager and decorator that `hold()` returns.
 
 Invariant: a decorated function holds the lock whenever its code runs, or it is refused. The code of
 coroutines, generators and streaming responses runs after the call that creates them.
@@ -59,7 +59,7 @@ class Hold:
         await cast("TaskBlock", self._block).leave(problem)
 
     def __del__(self) -> None:
-        """Ctrl-C can come between the steps of a `with` statement, which then never calls `__exit__`."""
+        """Releases the lock if Ctrl-C interrupted the `with` statement before it could call `__exit__`."""
         if self._block is not None:
             self._block.claim.end()
 
@@ -150,7 +150,7 @@ class Hold:
         return iterate
 
     def _covered(self, result: Any) -> Any:
-        """A result whose code is still to run takes the lock again for that."""
+        """Wraps a result whose code runs later, such as a generator, so that it reacquires the lock."""
         if inspect.isasyncgen(result):
             return self._async_generator(lambda: result)()
         if inspect.isgenerator(result):

@@ -26,9 +26,9 @@ from holdfast.patterns._errors import LeaseLostError, NamespaceEvictsError
 
 SAFE_SHARE: Final = 0.9
 RENEW_S_MAX: Final = 2.5
-"""Also with a long time to live: a holder soon learns that a recovery or restore has ended its lease."""
+"""The longest interval between renewals, so that a holder soon notices a recovery or a restore."""
 HEDGE_SHARE: Final = 0.25
-"""Of the time that a lease has left. A renewal that takes longer is also sent apart from the other calls."""
+"""The share of a lease's remaining time after which a renewal is also sent apart from other calls."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
 
@@ -63,11 +63,12 @@ async def check_never_evicts(client: Client) -> None:
 
 
 class Lease:
-    """A lock or permit that is held.
+    """A held lock or permit, which `hold()` yields.
 
     Attributes:
-        token: the fencing token. Every later holder of the same lock or permit has a greater one.
-        fence: a condition for `txn` that holds only while the lease does. The keys must be in its unit.
+        token: The fencing token. Every later holder of the same lock or permit gets a greater one.
+        fence: A condition for `Client.txn` that holds only while the lease does. The transaction's keys must
+            be in the same unit as the lock.
     """
 
     def __init__(
@@ -113,7 +114,7 @@ class Lease:
             await asyncio.sleep(self._left_s())
 
     async def _restart(self, ttl_ms: int) -> bool:
-        """Gives a lease that is not renewed a new time to live. False: it has ended."""
+        """Sets a new time to live on a lease without automatic renewal. Returns False if it has ended."""
         sent_ms = self._client._backend.clock_ms()
         self._until_ms = min(self._until_ms, sent_ms + ttl_ms)  # the answer may be lost
         is_ours = (await self._client.txn([self.fence], [Step.touch(self._key, ttl_ms=ttl_ms)])).succeeded
@@ -132,7 +133,10 @@ class Lease:
                     self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0
 
     async def _renew(self) -> bool | None:
-        """None: it has failed. It is hedged, because it can wait behind the client's own throttled calls."""
+        """Renews the lease and returns whether it is still held, or None if the renewal failed.
+
+        The renewal is hedged, because it can get stuck behind the client's own throttled calls.
+        """
         client, lease = self._client, (self._key, self.token, self._ttl_ms)
         attempts = [asyncio.create_task(_or_none(renew, client, *lease))]
         try:

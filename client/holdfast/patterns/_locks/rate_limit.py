@@ -34,7 +34,13 @@ T = TypeVar("T")
 
 
 class Decision(NamedTuple):
-    """True if the request is allowed; `retry_after_s` is then 0. `remaining` is for this window."""
+    """The result of `RateLimit.take`. It is truthy if the request is allowed.
+
+    Attributes:
+        allowed: Whether the request is allowed.
+        remaining: How much of the limit is left in the current window.
+        retry_after_s: The seconds to wait before retrying, or 0 if the request is allowed.
+    """
 
     allowed: bool
     remaining: int
@@ -50,7 +56,7 @@ class Decision(NamedTuple):
 
 
 class _FailedOpen(Decision):
-    """A fourth field would break programs that unpack a decision."""
+    """A decision that failed open. It is a subclass because a fourth field would break tuple unpacking."""
 
     __slots__ = ()
 
@@ -61,7 +67,7 @@ class _Window(NamedTuple):
 
 
 class _RateLimit:
-    """What the async and the blocking form share."""
+    """The shared implementation of `RateLimit` and `BlockingRateLimit`."""
 
     _blocks = False
 
@@ -115,7 +121,7 @@ class _RateLimit:
     # ---- on the client's event loop ----
 
     async def _first_window(self, client: Client, name: bytes) -> _Window:
-        """What a counter starts with: the window of an earlier release, or a new one."""
+        """Returns a counter's initial window, which is either inherited from an earlier release or new."""
         if elapsed_ms() < self._inherits_until_ms:
             with contextlib.suppress(HoldfastError):  # the write that follows reports what matters
                 found = await client.get(name.removesuffix(self._suffix), level=Level.LINEARIZABLE)
@@ -150,7 +156,7 @@ class _RateLimit:
         return Decision(True, self._limit - used, 0.0)
 
     async def _refusal(self, cluster: Cluster, name: bytes, first: _Window) -> Decision:
-        """The request stays refused if the details cannot be read."""
+        """Builds the decision for a refused request, assuming a full window if the counter is unreadable."""
         reading = cluster.client.get(name, level=Level.LINEARIZABLE)
         try:
             found = await self._answer(cluster, name, reading, insists=not self._fails_open)
@@ -164,7 +170,7 @@ class _RateLimit:
     async def _answer(
         self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool
     ) -> T:
-        """Runs `work` until the counter's shard counts as down. insists: also wait for an election."""
+        """Runs `work` until the counter's shard counts as down. With `insists`, it waits for an election."""
         shards = cluster.shards
         task = shards.start(work)
         try:
@@ -184,42 +190,60 @@ class _RateLimit:
 
 
 class RateLimit(_RateLimit):
-    """Allows `limit` requests in `per` seconds for each key, over all processes, even when nodes fail.
+    """A fixed-window rate limit that is shared by all processes and stays exact when nodes fail.
 
-    A window begins with the first request after the previous one has ended. Limits share their counters only
-    if `prefix`, `limit` and `per` are all the same.
+    ```python
+    logins = RateLimit(client, prefix="login/", limit=5, per=60)
+    decision = await logins.take("anna")
+    if not decision:
+        print("retry in", decision.retry_after_s)
+    ```
+
+    Each key has its own window, which begins with the first request after the previous window has ended. Two
+    limits share their counters only if `prefix`, `limit` and `per` are all the same.
 
     Args:
-        client: any client of a namespace that never evicts, or a function that returns that of the process.
-        prefix: the prefix of its keys in the cluster.
-        limit: the requests in a window.
-        per: the length of a window.
-        fail_open: while the cluster cannot decide, requests are allowed; see `Decision.failed_open`.
-        cache_timeout: a shard that answers nothing for this long counts as down until it does.
+        client: A client of a namespace that never evicts, or a function that returns one for the current
+            process.
+        prefix: The prefix of the counters' keys in the cluster.
+        limit: The number of requests allowed for each key in a window.
+        per: The length of a window, in seconds or as a `timedelta`.
+        fail_open: Allow requests while the cluster cannot decide; see `Decision.failed_open`.
+        cache_timeout: How long a shard may stay unresponsive before it counts as down.
     """
 
     @must_be_awaited
     async def take(self, key: Key = "", cost: int = 1) -> Decision:
-        """Counts a request if the limit allows it.
+        """Counts a request if the limit allows it, and returns the decision.
 
-        Without `fail_open` it waits for an election, and raises HoldfastError if the cluster cannot decide.
+        Args:
+            key: Who or what is limited, such as a user id.
+            cost: How much of the limit the request uses, from 1 to `limit`.
+
+        Raises:
+            HoldfastError: Without `fail_open`, the cluster could not decide, even after waiting for an
+                election.
+            NamespaceEvictsError: The namespace evicts keys.
         """
         return await self._take(key, cost)
 
     async def reset(self, key: Key = "") -> None:
-        """Ends the key's window. Raises HoldfastError if the cluster cannot, also with `fail_open`."""
+        """Resets a key's count by ending its window.
+
+        Raises `HoldfastError` in an outage, even with `fail_open`.
+        """
         await self._reset(key)
 
 
 class BlockingRateLimit(_RateLimit):
-    """As `RateLimit`, with a blocking client. Any number of threads may use it."""
+    """The blocking form of `RateLimit`, with the same arguments. Threads may share it."""
 
     _blocks = True
 
     def take(self, key: Key = "", cost: int = 1) -> Decision:
-        """See `RateLimit.take`."""
+        """Counts a request if the limit allows it, and returns the decision. See `RateLimit.take`."""
         return finished(self._take(key, cost))
 
     def reset(self, key: Key = "") -> None:
-        """See `RateLimit.reset`."""
+        """Resets a key's count by ending its window. See `RateLimit.reset`."""
         finished(self._reset(key))

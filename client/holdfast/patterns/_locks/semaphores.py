@@ -1,4 +1,4 @@
-"""Locks and semaphores as programs see them. `holds.py` applies them."""
+"""The public lock and semaphore classes. `holds.py` acquires and releases them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PERMITS_MAX: Final = 1000
 
 
 class _Semaphore:
-    """What the async and the blocking form share."""
+    """The shared implementation of `Semaphore` and `BlockingSemaphore`."""
 
     _blocks = False
 
@@ -37,17 +37,19 @@ class _Semaphore:
         return [b"%b/%d" % (name, number) for number in range(permits)]
 
     def hold(self, *mistaken: Never, wait: Seconds | None = 30) -> Hold:
-        """Holds the lock or a permit during a block, or while a decorated function runs. Not reentrant.
+        """Returns a context manager or decorator that holds the lock or a permit. It is not reentrant.
+
+        As a context manager, it yields a `Lease`.
 
         Args:
-            mistaken: nothing; it catches `@lock.hold` without parentheses.
-            wait: how long to wait until it is free. 0: tries once. None: without limit.
+            *mistaken: Do not pass this. It detects `@lock.hold` written without parentheses.
+            wait: How many seconds to wait for the lock. Pass 0 to try once, or None to wait indefinitely.
 
         Raises:
-            LockTimeoutError: it was not free in time.
-            LeaseLostError: it was lost meanwhile. Async code is then cancelled. A thread cannot be: call
-                `lease.check()` between its steps.
-            NamespaceEvictsError: the namespace evicts keys.
+            LockTimeoutError: The lock did not become free in time.
+            LeaseLostError: The lock was lost while it was held. Async code is cancelled when that happens. A
+                thread cannot be cancelled, so it should call `lease.check()` between steps.
+            NamespaceEvictsError: The namespace evicts keys.
         """
         if mistaken:
             raise misuse("`hold` takes only `wait=`: write `@lock.hold()` or `lock.hold(wait=5)`")
@@ -68,28 +70,34 @@ class _Semaphore:
 
 
 class Semaphore(_Semaphore):
-    """At most `permits` holders at a time, over all processes. Waiters are served in any order.
+    """A distributed semaphore with at most `permits` holders at a time. Waiters are served in any order.
+
+    ```python
+    async with Semaphore(client, "exports", permits=3).hold():
+        await export()
+    ```
 
     Args:
-        client: any client of a namespace that never evicts, or a function that returns that of the process.
-        name: the permits are the keys NAME/0, NAME/1, ...
-        permits: 1 to 1000. All processes must use the same number.
-        ttl: a permit becomes free this many seconds after its holder has died. A live holder renews it.
+        client: A client of a namespace that never evicts, or a function that returns one for the current
+            process.
+        name: The semaphore's name. Its permits are the keys `NAME/0`, `NAME/1` and so on.
+        permits: The number of permits, from 1 to 1000. All processes must use the same number.
+        ttl: How many seconds after its holder dies a permit becomes free. A live holder keeps renewing it.
     """
 
     @must_be_awaited
     async def locked(self) -> bool:
-        """Whether the lock is held, or all permits are, by any process. That can change at any time."""
+        """Returns whether the lock, or every permit, is held by any process. This can change at any time."""
         return await self._locked()
 
 
 class BlockingSemaphore(_Semaphore):
-    """As `Semaphore`, with a blocking client. Any number of threads may use it, and so may async code."""
+    """The blocking form of `Semaphore`, with the same arguments. Threads and async code may share it."""
 
     _blocks = True
 
     def locked(self) -> bool:
-        """See `Semaphore.locked`."""
+        """Returns whether the lock, or every permit, is held by any process. This can change at any time."""
         return finished(self._locked())
 
 
@@ -102,14 +110,23 @@ class _Lock(_Semaphore):
 
 
 class Lock(_Lock, Semaphore):
-    """One holder at a time, over all processes. Its key is `name`.
+    """A distributed lock with one holder at a time across all processes.
 
+    ```python
     async with Lock(client, "job/7/lock").hold() as lease:
         await client.txn([lease.fence], [Step.put("job/7/state", "done")])
+    ```
 
-    Such a transaction needs a namespace with `--unit 2`. Otherwise a split may separate its keys.
+    This fenced transaction needs a namespace created with `--unit 2`, so that a split cannot separate its
+    keys.
+
+    Args:
+        client: A client of a namespace that never evicts, or a function that returns one for the current
+            process.
+        name: The lock's key.
+        ttl: How many seconds after its holder dies the lock becomes free. A live holder keeps renewing it.
     """
 
 
 class BlockingLock(_Lock, BlockingSemaphore):
-    """As `Lock`, with a blocking client. Any number of threads may use it, and so may async code."""
+    """The blocking form of `Lock`, with the same arguments. Threads and async code may share it."""

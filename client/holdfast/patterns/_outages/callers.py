@@ -31,7 +31,7 @@ from holdfast.types import Reading
 
 T = TypeVar("T")
 AnyClient = Client | BlockingClient | Callable[[], Client | BlockingClient]
-"""A client, or a function that returns that of the process."""
+"""A client, or a function that returns the current process's client."""
 
 _blocking_clients: weakref.WeakSet[BlockingClient] = weakref.WeakSet()
 
@@ -66,7 +66,7 @@ class Caller:
         return await work
 
     async def read(self, key: bytes, bound_ms: int | None, limit_s: float) -> Reading | None:
-        """Reads a key. None: it is not available. See `Cluster`."""
+        """Reads a key, or returns None if it is unavailable. `Cluster` explains `limit_s`."""
         cluster = self.cluster
         if bound_ms and (found := cluster.from_memory(key, bound_ms)) is not None:
             return found
@@ -148,7 +148,7 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
     except RuntimeError as problem:
         if not (isinstance(problem.__cause__, StopIteration) and str(problem).startswith("coroutine raised")):
             raise
-        own = problem.__cause__  # of the user's function; Python has replaced it
+        own = problem.__cause__  # the user's function raised this, and Python wrapped it
     finally:
         outcome = None  # an exception would refer to itself through this frame
         work.close()
@@ -156,7 +156,7 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def called_shallow(call: Callable[[], T]) -> T:
-    """Lets `finished` make the call. So a recursive function does not fill the stack with our frames."""
+    """Has `finished` make the call, so that a recursive function does not fill the stack with SDK frames."""
     result: T
     result, problem = await _suspended(call)
     if problem is not None:
@@ -209,7 +209,10 @@ def check_client(given: object, *, blocks: bool) -> None:
 
 
 def caller_of(given: AnyClient, *, blocks: bool) -> Caller:
-    """The caller of the current thread (blocks) or task. Raises what a function for the client raises."""
+    """Returns the `Caller` for the current thread if `blocks` is set, or else for the current task.
+
+    If `given` is a function, its exceptions propagate.
+    """
     if callable(given):
         with not_waiting():
             given = given()

@@ -24,15 +24,18 @@ def _names_limit(problem: HoldfastError) -> bool:
 
 
 def if_current(reading: Reading | None) -> Reading | None:
-    """None for a reading of unknown age. It is from an old primary, which no invalidation reaches."""
+    """Returns the reading, or None if its age is unknown.
+
+    Such a reading comes from a former primary, which invalidations no longer reach.
+    """
     return None if reading is None or reading.served.level is Level.ANY else reading
 
 
 class Cluster:
-    """One for each client. Its coroutines run on the client's event loop.
+    """Outage-tolerant access to the cluster through one client. Its coroutines run on the client's loop.
 
-    In all methods, `limit_s` is how long a shard may stay silent, and None means "not available".
-    They raise only the errors that the program has caused.
+    In all methods, `limit_s` is how long a shard may stay silent, and a result of None means that the key is
+    unavailable. They raise only errors that the application has caused.
     """
 
     def __init__(self, client: Client) -> None:
@@ -43,7 +46,7 @@ class Cluster:
 
     @staticmethod
     def of(client: Client) -> Cluster:
-        """Any thread may call it."""
+        """Returns the client's `Cluster`, creating it on first use. Any thread may call this."""
         known = vars(client)
         found: Cluster = known.get("_cluster") or known.setdefault("_cluster", Cluster(client))
         return found
@@ -56,12 +59,12 @@ class Cluster:
     # ---- reading ----
 
     def from_memory(self, key: bytes, bound_ms: int | None) -> Reading | None:
-        """A hit in the near cache. Any thread may call it."""
+        """Returns the key's reading from the near cache, or None on a miss. Any thread may call this."""
         hit = self.client._near_hit
         return hit(key, bound_ms) if hit and bound_ms and not self.invalidations.covers(key) else None
 
     def read_options(self, key: bytes, bound_ms: int | None) -> dict[str, Any] | None:
-        """The arguments of `get`. None: the key is bypassed. Any thread may call it."""
+        """Returns the arguments for `get`, or None if the key is bypassed. Any thread may call this."""
         if self.invalidations.covers(key) or self.shards.is_down(key):
             return None
         if bound_ms and self.invalidations.bound_of(key, bound_ms):
@@ -69,7 +72,10 @@ class Cluster:
         return {"level": Level.LINEARIZABLE}
 
     def first_try_s(self, limit_s: float) -> float:
-        """The timeout of a read. It cannot tell a silent shard from a busy process; `read_again` can."""
+        """Returns the timeout for the first attempt of a read.
+
+        That attempt cannot tell a silent shard from a busy process, but `read_again` can.
+        """
         return self.shards.limit_s(limit_s) / 2
 
     async def read_many(
@@ -129,9 +135,9 @@ class Cluster:
         *,
         patience: Patience = Patience.NONE,
     ) -> T | None:
-        """Runs an operation that replaces the key's value. If it fails or is late, the key is invalidated.
+        """Runs an operation that replaces a key's value, and invalidates the key if it fails or is late.
 
-        prefix: that of the key's cache. Also raises ConditionFailedError.
+        `prefix` is the prefix of the key's cache. ConditionFailedError propagates to the caller.
         """
         shards, task, has_settled = self.shards, None, False
         try:
@@ -164,9 +170,9 @@ class Cluster:
         patience: Patience = Patience.NONE,
         raises_limits: bool = False,
     ) -> T | None:
-        """As `write`, for locks and counters: it invalidates nothing, and may take effect late.
+        """Runs a write for a lock or counter. Unlike `write`, it invalidates nothing and may apply late.
 
-        raises_limits: also raise the refusal of a namespace that is full or beyond its rate.
+        With `raises_limits`, it also raises if the namespace is full or over its rate limit.
         """
         shards = self.shards
         if not await self._may_write(key, limit_s, patience):
@@ -183,7 +189,7 @@ class Cluster:
             return None
 
     def _not_written(self, key: bytes, problem: HoldfastError) -> None:
-        """An outage has its own warning. A limit has none, and the caller only gets False."""
+        """Logs a failed write. It warns about a limit, which unlike an outage has no other warning."""
         log.info("%r is not cached: %s", key, problem)
         if _names_limit(problem):
             self._warn_of_limit("the cache refuses writes", problem)

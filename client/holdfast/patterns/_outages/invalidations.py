@@ -21,11 +21,11 @@ from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Patience, Shards
 
 KEPT_MAX: Final = 100_000  # keys; beyond that their whole prefix is invalidated
 AT_ONCE: Final = 1000
-_RANGES: Final = -1  # instead of a group
+_RANGES: Final = -1  # the pseudo-group of prefix invalidations
 
 
 class Scope(NamedTuple):
-    """What to invalidate: these keys, which begin with the prefix; None: all that do."""
+    """The keys to invalidate under a prefix. If `keys` is None, the whole prefix is invalidated."""
 
     prefix: bytes
     keys: frozenset[bytes] | None = None
@@ -40,11 +40,11 @@ class Scope(NamedTuple):
 
 
 _Batch = dict[bytes, int]
-"""Keys or prefixes, each with the number of its invalidation. Only the latest one lets readers return."""
+"""Maps keys or prefixes to the number of their invalidation. Only the latest one ends the bypass."""
 
 
 class Invalidations:
-    """See the module docstring."""
+    """The pending invalidations of one client, which are retried until the cluster confirms them."""
 
     def __init__(self, client: Client, shards: Shards) -> None:
         self._longest_bound_ms = 0
@@ -53,26 +53,26 @@ class Invalidations:
         self._keys: _Batch = {}
         self._ranges: _Batch = {}
         self._unsettled: Counter[bytes] = Counter()  # keys with writes that may still land; see `after`
-        self._queues: dict[int, _Batch] = {}  # by group: what is retried
-        self._written_ms: OrderedDict[bytes, float] = OrderedDict()  # b"": any key
+        self._queues: dict[int, _Batch] = {}  # the invalidations to retry, by group
+        self._written_ms: OrderedDict[bytes, float] = OrderedDict()  # b"" stands for every key
 
     def covers(self, key: bytes) -> bool:
-        """Whether the cluster may still have a value of the key that this client has invalidated."""
+        """Returns whether the cluster may still hold a value that this client has invalidated."""
         if key in self._unsettled or key in self._keys:
             return True
         return bool(self._ranges and key.startswith(tuple(self._ranges)))
 
     def is_repeated(self, key: bytes) -> bool:
-        """Whether an invalidation of the key's shard, or of a range, has failed and is being retried."""
+        """Returns whether a failed invalidation in the key's shard, or of a range, is being retried."""
         return self._shards.group_of(key) in self._queues or _RANGES in self._queues
 
     def note_bound(self, bound_ms: int | None) -> None:
-        """A cache reads with this bound. So its client must remember own writes for that long."""
+        """Records a cache's staleness bound, so that the client remembers its own writes for that long."""
         if bound_ms and bound_ms > self._longest_bound_ms:
             self._longest_bound_ms = bound_ms
 
     def bound_of(self, key: bytes, bound_ms: int) -> int | None:
-        """The bound for a read. None (linearizable) while a replica may lack a write of this client."""
+        """Returns the bound for a read, or None (linearizable) if a replica may lack this client's write."""
         own = self._written_ms
         if not own or key.startswith(self._client._near_prefixes):  # a near cache sees to that itself
             return bound_ms
@@ -80,7 +80,7 @@ class Invalidations:
         return None if self._client._backend.clock_ms() < latest_ms + bound_ms else bound_ms
 
     def written(self, key: bytes) -> None:
-        """The cluster has confirmed a write of the key."""
+        """Records that the cluster has confirmed a write to the key."""
         if self._longest_bound_ms:
             own, now_ms = self._written_ms, self._client._backend.clock_ms()
             while own and next(iter(own.values())) + self._longest_bound_ms <= now_ms:
@@ -91,9 +91,10 @@ class Invalidations:
     # ---- for callers ----
 
     def invalidate(self, scope: Scope, limit_s: float, patience: Patience) -> asyncio.Future[int]:
-        """Deletes keys, even if the result is cancelled. Result: how many are known to have existed.
+        """Starts deleting keys, and returns a future for how many are known to have existed.
 
-        What has failed is retried. A caller that insists also gets InvalidationError then.
+        Cancelling the future does not stop the deletes. Failed deletes are retried, and with `INSIST` they
+        also raise InvalidationError.
         """
         tasks = [
             self._start(self._delete_part(group, batch, scope, limit_s, patience), scope)

@@ -38,10 +38,10 @@ CACHE_TIMEOUT_S: Final = 0.25
 LIMIT_S_MIN: Final = 0.01
 RECENT_MS: Final = 1000  # for this long after a shard went down, callers wait less for the next one
 TICK_S: Final = 0.01  # silence is measured in such steps; one that is late counts for two at most
-PING_SHARE: Final = 0.25  # of a caller's limit: then the nodes are pinged, and have the rest to answer
+PING_SHARE: Final = 0.25  # the nodes are pinged after this share of a caller's timeout
 NOTICED_S: Final = 0.5  # a node that failed this long before its shard went down is part of that outage
 PROBE_S: Final = 1.0
-PROBES_MAX: Final = 32  # at a time
+PROBES_MAX: Final = 32  # concurrent probes
 PAUSE_S: Final = 0.05
 HEAD_START_S: Final = 0.5
 """After a longer outage, reads stay away for this long, so that others can retry their invalidations."""
@@ -51,7 +51,7 @@ _MISTAKES: Final = frozenset(
 
 
 def is_outage(problem: HoldfastError) -> bool:
-    """Whether the program should continue without the cache."""
+    """Returns whether an error is an outage, during which the program should continue without the cache."""
     return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
 
 
@@ -59,10 +59,11 @@ class Patience(enum.Enum):
     """How long a caller waits for a shard that is down. The client's timeout ends every wait.
 
     Attributes:
-        NONE: not at all.
-        ELECTION: until most of its nodes are known to be gone, or no node has answered, not even a ping,
-            for the caller's limit. It needs `Shards.pings_nodes`.
-        INSIST: until most of its nodes are known to be gone. For calls that raise if they fail.
+        NONE: Do not wait.
+        ELECTION: Wait until most of the shard's nodes are known to be gone, or until no node has answered
+            even a ping for the caller's timeout. This requires `Shards.pings_nodes`.
+        INSIST: Wait until most of the shard's nodes are known to be gone. This is for calls that raise on
+            failure.
     """
 
     NONE = enum.auto()
@@ -73,11 +74,11 @@ class Patience(enum.Enum):
 class _Outage(NamedTuple):
     since_ms: float
     probe: asyncio.Task[None]
-    is_of_mirror: bool  # it is too far behind its primary
+    is_of_mirror: bool  # whether the shard is a mirror that lags too far behind its primary
 
 
 class _Silence(NamedTuple):
-    """What callers wait for. group None: any."""
+    """Identifies a silence timer that callers share. A `group` of None stands for any shard."""
 
     group: int | None
     is_write: bool
@@ -92,21 +93,22 @@ async def _tick(at_most_s: float) -> float:
 
 
 class Shards:
-    """See the module docstring.
+    """Tracks which shards are down, and probes them until they recover.
 
     Attributes:
-        down: by group; 0 while the client has no shard map.
-        pings_nodes: whether to ping the nodes when a shard is silent. That may take further connections.
+        down: The current outages by group. The group is 0 while the client has no shard map.
+        pings_nodes: Whether to ping the nodes when a shard is silent, which may open more connections.
     """
 
     def __init__(self, client: Client) -> None:
         self.down: dict[int, _Outage] = {}
         self.pings_nodes = False
         self._client = client
-        self._unanswered_s: float | None = None  # for how long no node has answered the pings; None: one has
+        # How long the pings have gone unanswered, or None if a node has answered.
+        self._unanswered_s: float | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._probes = asyncio.Semaphore(PROBES_MAX)
-        self._answering: set[int] = set()  # of those that are down: in their head start
+        self._answering: set[int] = set()  # shards in `down` that respond again, during `HEAD_START_S`
         self._recent, self._recent_until_ms = 0, 0.0
         self._waiting: dict[_Silence, dict[asyncio.Event, None]] = {}
 
@@ -121,7 +123,7 @@ class Shards:
         return group in self.down and not (is_write and group in self._answering)
 
     def limit_s(self, wanted_s: float) -> float:
-        """How long to wait for a shard. Each that has just gone down shortens it, so the sum stays small."""
+        """Returns how long to wait for a shard. Each recent outage shortens it, to keep the total small."""
         if self.down and elapsed_ms() < self._recent_until_ms:
             wanted_s = max(LIMIT_S_MIN, wanted_s / 3 ** min(self._recent, 10))
         elif 0 in self.down and len(self.down) == 1 and not self._has_heard():
@@ -129,7 +131,10 @@ class Shards:
         return min(wanted_s, self._client.timeout_s)
 
     def _has_heard(self) -> bool:
-        """Whether any shard has answered a read. It asks shard by shard, which any thread may do."""
+        """Returns whether any shard has answered a read.
+
+        It checks each shard in turn, which is thread-safe.
+        """
         backend = self._client._backend
         return any(backend.heard_ms(shard.group, False) > -math.inf for shard in backend.map.shards)
 
@@ -150,7 +155,7 @@ class Shards:
     # ---- waiting ----
 
     def silent_s(self, key: bytes) -> float:
-        """For how long the key's shard has answered no read."""
+        """Returns the seconds since the key's shard last answered a read."""
         return (elapsed_ms() - self._client._backend.heard_ms(self.group_of(key), False)) / 1000
 
     async def wait(
@@ -164,9 +169,10 @@ class Shards:
         silent_s: float = 0,
         patience: Patience = Patience.NONE,
     ) -> bool:
-        """Waits for an operation until the key's shard is down, and then by `patience`. True: it has ended.
+        """Waits for an operation, and returns whether it has finished.
 
-        silent_s: the part of the limit that the caller has spent already.
+        Once the key's shard is down, `patience` decides how much longer to wait. `silent_s` is the part of
+        the timeout that the caller has already spent.
         """
         while not (task.done() or self.is_down(key, is_write=is_write)):
             silence = _Silence(None if is_range else self.group_of(key), is_write, self.limit_s(limit_s))
@@ -177,7 +183,7 @@ class Shards:
         return task.done()
 
     def may_wait(self, key: bytes, limit_s: float, patience: Patience, *, is_write: bool) -> bool:
-        """Whether a caller with this patience still waits for the key's shard."""
+        """Returns whether a caller with this wait policy should keep waiting for the key's shard."""
         if not self.is_down(key, is_write=is_write):
             return True
         if patience is Patience.NONE or not self.may_return_soon(key):
@@ -191,7 +197,10 @@ class Shards:
     async def _until_silent(
         self, key: bytes, task: asyncio.Future[Any], silence: _Silence, silent_s: float
     ) -> None:
-        """All callers share one timer. With one each, a burst of them would keep the event loop busy."""
+        """Waits until the task finishes or the shard has been silent for too long.
+
+        All callers share one timer, because a burst of separate timers would keep the event loop busy.
+        """
         woken, is_first = asyncio.Event(), silence not in self._waiting
         waiting = self._waiting.setdefault(silence, {})
         waiting[woken] = None
@@ -208,7 +217,7 @@ class Shards:
             woken.set()
 
     async def _watch(self, key: bytes, silence: _Silence, silent_s: float) -> None:
-        """Ends when the shard is down, or no caller waits for it."""
+        """Measures a shard's silence until the shard counts as down or no caller is waiting for it."""
         must_ping = self.pings_nodes
         while self._waiting[silence] and not self.is_down(key, is_write=silence.is_write):
             if must_ping and silent_s >= PING_SHARE * silence.limit_s:
@@ -223,7 +232,7 @@ class Shards:
                 silent_s, must_ping = 0, self.pings_nodes
 
     def _ping(self, key: bytes) -> None:
-        """One round at a time: any answer ends it, so until then there is nothing new to learn."""
+        """Pings the nodes, unless a round of pings is already waiting for its first response."""
         if self._unanswered_s is None:
             self._unanswered_s = 0
             self.start_chore(self._count_until(self._client._backend.ping(self.group_of(key))))
@@ -236,7 +245,7 @@ class Shards:
         self._unanswered_s = None
 
     def may_return_soon(self, key: bytes) -> bool:
-        """Whether the shard is up, or an election can still end its outage."""
+        """Returns whether the shard is up, or an election can still end its outage."""
         group, client = self.group_of(key), self._client
         if group not in self.down or group in self._answering:
             return True
@@ -251,7 +260,10 @@ class Shards:
     # ---- the beginning and the end of an outage ----
 
     def lost(self, key: bytes, why: object, how: dict[str, Any] | None = None) -> None:
-        """The key's shard has not answered. how: for a mirror that lags, the read that ends the outage."""
+        """Marks the key's shard as down and starts probing it.
+
+        For a lagging mirror, `how` holds the options of the read that must succeed to end the outage.
+        """
         group, now_ms = self.group_of(key), elapsed_ms()
         self._answering.discard(group)
         if group in self.down:

@@ -64,7 +64,7 @@ def _install(library: str) -> None:
 
 
 def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
-    """The readers that the function can reach, and `View.is_in_arguments`."""
+    """Returns the readers that the function can reach, and the value for `View.is_in_arguments`."""
     arguments, given = tuple(arguments), None
     readers: list[Reader] = []
     # Another thread may change an object meanwhile, and classes can be odd. The hooks work without a search.
@@ -80,7 +80,7 @@ def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
 
 @contextlib.contextmanager
 def view(arguments: Iterable[object] = ()) -> Iterator[View]:
-    """The transactions that are open now, and those that the block uses, also in its tasks and threads."""
+    """Yields a view of the transactions that are open now or that the block, its tasks or threads use."""
     readers, is_in_arguments = _search(arguments)
     with records.viewing(readers) as seen:
         seen.is_in_arguments = is_in_arguments or has_tenant()
@@ -88,18 +88,18 @@ def view(arguments: Iterable[object] = ()) -> Iterator[View]:
 
 
 def has_tenant() -> bool:
-    """Whether a connection of this thread has chosen a tenant, which another thread would lack."""
+    """Returns whether a connection of this thread has selected a tenant, which other threads would lack."""
     django = _installed.get("django.db")
     return django is not None and django.has_tenant()
 
 
 def shares_connection(arguments: Iterable[object]) -> bool:
-    """Whether calls of the function at the same time would meet in one session or connection."""
+    """Returns whether concurrent calls of the function would share a session or connection."""
     return any(_search(arguments))
 
 
 async def tenant(*, is_async: bool) -> str:
-    """Names the tenant whose rows the caller's queries would read. Empty without django-tenants."""
+    """Returns the tenant whose rows the caller would read, or an empty string without django-tenants."""
     observe()
     if (django := _installed.get("django.db")) is None:
         return ""
@@ -120,10 +120,10 @@ def repeat_at_commit(
     invalidate: Callable[[], Awaitable[None] | None],
     arguments: Iterable[object] = (),
 ) -> None:
-    """Calls `invalidate` after each open transaction of the caller has committed. It never raises.
+    """Arranges to call `invalidate` after each of the caller's open transactions commits. Never raises.
 
-    What it returns is awaited where the commit is; its work has begun, so it may also be dropped.
-    covers: whether it invalidates a key, for `invalidated`.
+    The committing code may await the result of `invalidate` or drop it, because its work has already started.
+    `covers` tells `invalidated` which keys are affected.
     """
     if _installed:
         found = [each for each in _search(arguments)[0] if isinstance(each, Record)]
@@ -131,7 +131,7 @@ def repeat_at_commit(
 
 
 def invalidated(key: bytes, arguments: Iterable[object] = ()) -> bool:
-    """Whether an open transaction of the caller will invalidate the key. Called for every hit."""
+    """Returns whether an open transaction of the caller will invalidate the key. Runs on every hit."""
     for record in records.used.get():
         if record.invalidations and record.covers(key):
             return True

@@ -39,26 +39,26 @@ def install() -> None:
 
 
 def use_connections() -> None:
-    """Makes the transactions of this thread the caller's, also those that began before `install`."""
+    """Attaches this thread's transactions to the caller, including any that began before `install`."""
     for db in connections.all(initialized_only=True):
         for transaction in _readers(db):
             use(transaction)
 
 
 def has_tenant() -> bool:
-    """Whether a connection of this thread has chosen a tenant. django-tenants sets `schema_name`."""
+    """Returns whether a connection of this thread has selected a tenant, as django-tenants does."""
     own = connections.all(initialized_only=True) if settings.configured else ()
     return any(db in _with_tenant or hasattr(db, "schema_name") for db in own)
 
 
 def tenant_schemas() -> str:
-    """The schemas that django-tenants has chosen for this thread. Empty if the program does not use it."""
+    """Returns the schemas that django-tenants has selected in this thread, or "" if it is not in use."""
     aliases = connections if settings.configured else ()
     return ",".join(filter(None, (getattr(connections[alias], "schema_name", "") for alias in aliases)))
 
 
 async def tenant_schemas_of_request() -> str:
-    """For async code, whose queries run in the request's thread."""
+    """Returns the tenant schemas of the request's thread, where the queries of async code run."""
     return tenant_schemas() and await sync_to_async(tenant_schemas, thread_sensitive=True)()
 
 
@@ -78,13 +78,13 @@ def _wrap(owner: type, name: str, around: Callable[..., Any]) -> None:
 
 
 def _db_of(cursor: Any) -> Any:
-    """A program may make a cursor with `django.db.connection`, which only forwards to the connection."""
+    """Returns a cursor's real connection, resolving the `django.db.connection` proxy."""
     db = cursor.db
     return connections[db.alias] if isinstance(db, ConnectionProxy) else db
 
 
 def _is_manual(db: Any) -> bool:
-    """Whether autocommit is off, as it is in `atomic`."""
+    """Returns whether autocommit is off, as it is inside `atomic`."""
     return db.connection is not None and not db.autocommit
 
 

@@ -21,7 +21,7 @@ _ONLY_READS: Final = (
 
 
 class DriverConnection:
-    """A connection during one load. A transaction that the load itself begins is taken to read."""
+    """A driver connection during one load. A transaction that the load begins is assumed to be read-only."""
 
     since_ms = math.inf
 
@@ -71,7 +71,7 @@ def _psycopg(connection: Any) -> object:
 
 
 def _only_reads(connection: Any) -> bool:
-    """Whether the transaction of psycopg or psycopg2 reads what a new one would read.
+    """Returns whether a psycopg or psycopg2 transaction sees the same data as a new one would.
 
     A query that fails would abort it. So only PostgreSQL 14 and later is asked; it sends `in_hot_standby`.
     """

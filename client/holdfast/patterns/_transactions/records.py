@@ -20,7 +20,7 @@ from typing import Protocol
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions.statements import Kind
 
-INVALIDATIONS_MAX = 100_000  # of one transaction; further ones are not repeated
+INVALIDATIONS_MAX = 100_000  # per transaction; further invalidations are not repeated
 COMPARED_MAX = 100  # a transaction with more invalidations bypasses the cache for all keys
 RECENT_MAX = 100  # invalidations that a caller keeps for transactions that it turns out to use
 
@@ -43,7 +43,7 @@ class Invalidation:
 
 
 class Reader(Protocol):
-    """Something through which rows are read. `View` explains the attributes."""
+    """A session, connection or transaction that reads rows. `View` explains the attributes."""
 
     @property
     def since_ms(self) -> float: ...
@@ -53,11 +53,11 @@ class Reader(Protocol):
 
 
 class Record:
-    """What a connection or a session has to invalidate when it commits.
+    """The invalidations that a connection or session must repeat when it commits.
 
     Attributes:
-        began_ms: when its transaction began. Minus infinity if that was before the library was observed.
-        related: records that are used whenever this one is: a session and its connections.
+        began_ms: When the transaction began, or minus infinity if that was before the hooks were installed.
+        related: The records that are used whenever this one is, such as a session and its connections.
     """
 
     def __init__(self, began_ms: float) -> None:
@@ -79,7 +79,7 @@ class Record:
 
     @property
     def matters(self) -> bool:
-        """Whether callers still have to know of it."""
+        """Whether callers still need to track this record."""
         return self.is_open
 
     def add(self, invalidation: Invalidation) -> None:
@@ -102,7 +102,7 @@ class Record:
         invalidating.discard(weakref.ref(self))
 
     def repeat_invalidations(self) -> list[Awaitable[None]]:
-        """Returns those that are still under way."""
+        """Repeats the invalidations, and returns awaitables for any that are still in progress."""
         under_way = []
         for invalidation in list(self.invalidations):
             try:
@@ -113,11 +113,12 @@ class Record:
 
 
 class Transaction(Record):
-    """One transaction of a connection. Views still read it after its end.
+    """One transaction of a connection. Views may still read it after it has ended.
 
     Attributes:
-        undone_ms: when it last rolled back to a savepoint, after a write.
-        is_committed: known for Django, before its invalidations are repeated.
+        undone_ms: When the transaction last rolled back to a savepoint after a write.
+        is_committed: Whether it has committed. It is set only for Django, before the invalidations are
+            repeated.
     """
 
     def __init__(self, connection: object, *, is_new: bool) -> None:
@@ -144,7 +145,7 @@ class Transaction(Record):
         return self._has_written
 
     def at_rollback(self, undo: Callable[[], object]) -> None:
-        """Calls it at a rollback, also at one to a savepoint that exists now."""
+        """Registers `undo` to run on a rollback, including one to a savepoint that already exists."""
         if len(self._undos) < INVALIDATIONS_MAX:
             self._undos.append(undo)
         else:
@@ -162,9 +163,9 @@ class Transaction(Record):
                 log.exception("A cached value could not be removed after the rollback")
 
     def will_run(self, kind: Kind, savepoint: str = "") -> None:
-        """Called before each statement, so before the database takes its snapshot.
+        """Records a statement just before it runs, and therefore before the database takes its snapshot.
 
-        savepoint: the one that it sets or rolls back to, if that is known.
+        `savepoint` names the savepoint that the statement sets or rolls back to, if that is known.
         """
         use(self)
         if kind is Kind.SAVEPOINT:
@@ -191,21 +192,23 @@ class Transaction(Record):
 
 
 class View:
-    """The transactions through which a caller reads. The attributes are current whenever they are read.
+    """A live view of the transactions through which a caller reads.
 
     Attributes:
-        since_ms: what it reads has every commit that ended before this time. Infinite without a transaction.
-        has_written: it may read rows that are not committed.
-        is_in_arguments: an argument is or holds a session or a connection, open or not; or the function
-            leads to a session, as a closure does, or to a connection in the context; or the caller's
-            connection of Django has chosen a tenant. Either way, only the caller can run the function.
+        since_ms: The caller sees every commit that finished before this time. It is infinite without a
+            transaction.
+        has_written: Whether the caller may read uncommitted rows.
+        is_in_arguments: Whether only the caller can run the function. That is so if an argument is or holds a
+            session or connection (open or not), if the function can reach a session (as a closure can) or a
+            connection in the context, or if the caller's Django connection has selected a tenant.
     """
 
     def __init__(self) -> None:
         self.is_in_arguments = False
         self.is_running = True
         self._readers: dict[Reader, None] = {}
-        # As the readers were when they were added: a session forgets both when it closes.
+        # These keep the readers' values from when they were added, because a session resets both when it
+        # closes.
         self._since_ms = math.inf
         self._has_written = False
 
@@ -230,7 +233,7 @@ _recent: ContextVar[tuple[Invalidation, ...]] = ContextVar("holdfast_invalidatio
 
 
 def use(record: Record) -> None:
-    """Makes it, and those related to it, the caller's."""
+    """Attaches a record and its related records to the current caller."""
     for each in (record, *record.related):
         if each not in used.get() and each.matters:
             used.set((*(other for other in used.get() if other.matters), each))
@@ -245,7 +248,7 @@ def use(record: Record) -> None:
 
 @contextlib.contextmanager
 def viewing(readers: Iterable[Reader]) -> Iterator[View]:
-    """A view of these readers, of the caller's, and of those that the block uses."""
+    """Yields a view of these readers, the caller's own readers, and any that the block uses."""
     view = View()
     views = (*(outer for outer in _views.get() if outer.is_running), view)
     for reader in (*readers, *(each for each in used.get() if each.matters)):
@@ -261,7 +264,7 @@ def viewing(readers: Iterable[Reader]) -> Iterator[View]:
 
 
 def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
-    """Gives it to the open ones of these records, and of the caller's."""
+    """Adds an invalidation to every open record, both the given ones and the caller's own."""
     for record in records:
         use(record)
     for record in used.get():
@@ -271,7 +274,7 @@ def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
 
 
 def leave() -> None:
-    """Makes the current context forget its transactions: it is a copy, for work in the background."""
+    """Clears the transactions from a context that was copied for background work."""
     used.set(())
     _views.set(())
     _recent.set(())

@@ -34,7 +34,7 @@ _WRAPPERS = frozenset({"__wrapped__", "__call__", "__getattr__"})
 
 
 def recognize(name: str, finder: Finder) -> None:
-    """`name` is that of a class, after that of its top package."""
+    """Registers a finder for a class, whose `name` has the form `top_level_package.ClassName`."""
     _finders[name] = finder
     _finder_by_class.cache_clear()
 
@@ -51,7 +51,7 @@ def _finder_by_class(kind: type) -> Finder | None:
 
 
 def in_arguments(arguments: Sequence[object]) -> list[Reader] | None:
-    """The readers of the arguments and their attributes. None if they hold no session or connection."""
+    """Returns the readers in the arguments and their attributes, or None without a session or connection."""
     found: list[Reader] | None = None
     for argument in arguments:
         if type(argument) in _PLAIN:
@@ -64,7 +64,7 @@ def in_arguments(arguments: Sequence[object]) -> list[Reader] | None:
 
 
 def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
-    """The readers that the code of the first argument leads to."""
+    """Yields the readers that the code of the first argument can reach."""
     names = _WRAPPERS.union(*map(_names_of, arguments[:1]))
     queue = deque((each, names) for each in (*arguments, *_flask_globals()) if type(each) not in _PLAIN)
     seen: dict[tuple[int, Names], object] = {}  # holds the objects, so that their ids stay theirs
@@ -82,7 +82,7 @@ def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
 
 
 def is_in_context(readers: Sequence[Reader]) -> bool:
-    """Whether a context variable or Flask's `g` holds one of their plain connections."""
+    """Returns whether a context variable or Flask's `g` holds one of the readers' driver connections."""
     if not (reached := _connections(readers)):
         return False
     held = in_arguments([*copy_context().values(), *_flask_globals()])
@@ -94,7 +94,7 @@ def _connections(readers: Sequence[Reader]) -> set[int]:
 
 
 def _flask_globals() -> list[object]:
-    """The attributes of `g`, where Flask's documentation puts the connection."""
+    """Returns the attributes of `g`, where Flask's documentation puts the connection."""
     flask = sys.modules.get("flask")
     has_context = getattr(flask, "has_app_context", None)
     return list(vars(flask.g).values()) if flask and has_context and has_context() else []
@@ -153,13 +153,13 @@ def _attributes(found: Any) -> Mapping[Any, object]:
 
 @functools.lru_cache(maxsize=1024)
 def _has_plain_dict(kind: type) -> bool:
-    """Proxies define a `__dict__` that evaluates their target."""
+    """Returns whether a class has an ordinary `__dict__`. A proxy's `__dict__` would evaluate its target."""
     descriptor = next((vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)), None)
     return type(descriptor).__name__ in ("getset_descriptor", "member_descriptor")
 
 
 def _names_of(function: Any) -> Names:
-    """What the code of a function mentions, with that of the functions that it wraps."""
+    """Returns the names used in the code of a function and of the functions that it wraps."""
     kind = type(function)
     if kind is MethodType:
         return _names_of(function.__func__)

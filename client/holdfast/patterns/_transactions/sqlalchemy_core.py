@@ -32,7 +32,7 @@ def install() -> None:
 
 
 def transaction_of(connection: Connection) -> Transaction | None:
-    """The transaction of a connection that has begun one, or is about to. None with AUTOCOMMIT."""
+    """Returns the transaction that a connection has begun or is beginning, or None with AUTOCOMMIT."""
     transaction = _open.get(connection)
     if transaction is None and not _is_autocommit(connection):
         # `in_transaction` is still false while the listeners of "begin" run.
@@ -70,7 +70,7 @@ def _on_rollback(connection: Connection, *_: object) -> None:
 
 
 def _wrap_commit() -> None:
-    """The event "commit" comes before the commit, and none comes after it."""
+    """Wraps `commit` to repeat invalidations afterwards, because SQLAlchemy's event fires only before it."""
     commit = RootTransaction.commit
 
     @functools.wraps(commit)

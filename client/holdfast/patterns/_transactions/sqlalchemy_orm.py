@@ -18,7 +18,7 @@ from holdfast.patterns._transactions.sqlalchemy_core import transaction_of, wait
 
 
 class _SessionRecord(Record):
-    """Lasts over the session's transactions, as its objects do with `expire_on_commit=False`."""
+    """The state of a session. It spans transactions, as its objects do with `expire_on_commit=False`."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(-math.inf)
@@ -103,7 +103,10 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _on_connection(session: Session, _: SessionTransaction, connection: Connection) -> None:
-    """The connection repeats the invalidations: it may commit later than the session, or not at all."""
+    """Links a session to its connection's transaction.
+
+    The connection repeats the invalidations, because it may commit later than the session, or not at all.
+    """
     record, transaction = _record_of(session), transaction_of(connection)
     if not _holds_rows(session):
         record.loaded_ms = elapsed_ms()

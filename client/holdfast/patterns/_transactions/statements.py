@@ -1,4 +1,4 @@
-"""Infers from the text of an SQL statement what it does to its transaction. In doubt, it writes."""
+"""Classifies SQL statements by their effect on a transaction. Unknown statements count as writes."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ def kind_of(statement: object) -> Kind:
 
 
 def savepoint_of(statement: object, kind: Kind) -> str:
-    """The name of the savepoint that it sets or rolls back to. Otherwise it is empty."""
+    """Returns the name of the savepoint that a statement sets or rolls back to, or an empty string."""
     words = str(statement).upper().rstrip("; ").split() if kind in (Kind.SAVEPOINT, Kind.UNDO) else []
     return words[-1] if words and words[0] != "RELEASE" else ""
 
 
 def chooses_tenant(statement: object) -> bool:
-    """Whether it sets the connection's schema or database, or a variable as row security uses them."""
+    """Returns whether a statement selects a schema or database, or sets a row-security variable."""
     return isinstance(statement, str) and _TENANT.match(statement) is not None

@@ -29,7 +29,7 @@ READABLE_MAX: Final = 200  # longer arguments are hashed
 
 
 def key_of(arguments: Iterable[object]) -> str:
-    """Raises InvalidError."""
+    """Returns the cache key for a call's arguments. Raises InvalidError if they cannot form a key."""
     try:
         text = ",".join(map(_text, arguments))
     except RecursionError:
@@ -38,16 +38,16 @@ def key_of(arguments: Iterable[object]) -> str:
 
 
 def shape_of(arguments: Iterable[object]) -> str:
-    """Distinguishes arguments that have one key, such as `(1, 2)` and `[1, 2]`. Empty for most.
+    """Returns a digest that distinguishes arguments with the same key, such as `(1, 2)` and `[1, 2]`.
 
-    Call it only with arguments that `key_of` accepts.
+    It is empty for most arguments. Call it only with arguments that `key_of` accepts.
     """
     traits = list(_traits(enumerate(arguments), ""))
     return _hashed("\n".join(sorted(traits)))[:16] if traits else ""
 
 
 def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
-    """What the key does not show, each with its place."""
+    """Yields the properties of the arguments that the key omits, each with its path."""
     for name, value in parts:
         kind = type(value)
         if kind in SCALARS:
@@ -70,7 +70,7 @@ def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
 
 
 def _has_foreign_zone(value: datetime | time) -> bool:
-    """The key has only the offset of a zone of pytz or dateutil."""
+    """Returns whether the value has a pytz or dateutil zone, of which the key holds only the offset."""
     zone = value.tzinfo
     return zone is not None and not isinstance(zone, ZoneInfo) and zone.utcoffset(None) is None
 
@@ -80,7 +80,10 @@ def _hashed(text: str) -> str:
 
 
 def _fields(record: Any) -> dict[str, Any]:
-    """Without what differs between equal records: which fields were given, and what was computed so far."""
+    """Returns a record's fields, without cached properties and the record of which fields were set.
+
+    Those two can differ between equal records.
+    """
     kind = type(record)
     if hasattr(kind, "__struct_fields__"):
         return {name: getattr(record, name) for name in kind.__struct_fields__}
@@ -93,7 +96,7 @@ def _fields(record: Any) -> dict[str, Any]:
 
 
 def _text(value: object) -> str:
-    """An argument as text: the same in every process, and different for different values."""
+    """Encodes an argument as text that is the same in every process and differs between values."""
     kind = type(value).__qualname__
     if isinstance(value, Enum):
         return f"{kind}({_text(value.value)})"
@@ -114,7 +117,7 @@ def _text(value: object) -> str:
 
 
 def _repeated(query: Any) -> dict[Any, Any] | None:
-    """All values of a query of Flask or Django that repeats a parameter. Its `items` show only one."""
+    """Returns all values of a Flask or Django query that repeats a parameter, which `items` would hide."""
     lists = dict(query.lists()) if hasattr(type(query), "getlist") and hasattr(type(query), "lists") else {}
     return lists if any(len(values) != 1 for values in lists.values()) else None
 
@@ -125,7 +128,7 @@ def _as_groups(dotted: re.Match[str]) -> str:
 
 
 def _contents(value: Any) -> str:
-    """A user who may list keys can read them, so what may hold a secret is hashed."""
+    """Encodes an object for a key. Possible secrets are hashed, because users may be able to list keys."""
     if isinstance(value, IPv6Address | IPv6Network):  # newer Pythons write ::ffff:102:304 as ::ffff:1.2.3.4
         return json.dumps(re.sub(r"(?<=^::ffff:)\d+(\.\d+){3}", _as_groups, str(value)))
     if isinstance(value, PurePath | IPv4Address | IPv4Network):

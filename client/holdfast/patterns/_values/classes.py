@@ -1,4 +1,4 @@
-"""What the objects of a class consist of, and a label that changes when that does."""
+"""Inspects the fields of classes, and computes a label that changes when the fields do."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from enum import Enum
 from typing import Any, Final
 
 GIVEN_FIELDS: Final = ("__pydantic_fields_set__", "__fields_set__")
-"""Where models of pydantic 2 and 1 note the fields that were given to them."""
+"""The attributes in which pydantic 2 and 1 record the fields that were set explicitly."""
 _IMMUTABLE_TYPE: Final = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 
 
 def native_base(kind: type) -> type:
-    """The nearest base that is written in C. What it holds is not in attributes."""
+    """Returns the nearest base class that is written in C, whose state is not stored in attributes."""
     return next(
         base
         for base in kind.__mro__
@@ -28,17 +28,17 @@ def native_base(kind: type) -> type:
 
 @functools.lru_cache(maxsize=1024)
 def slots_of(kind: type) -> tuple[str, ...]:
-    """The names of its slots and those of its bases."""
+    """Returns the slot names of a class and its bases."""
     return tuple(name for name, _ in inspect.getmembers_static(kind, inspect.ismemberdescriptor))
 
 
 def has_equality(kind: Any) -> bool:
-    """False if its objects are compared by identity."""
+    """Returns whether a class defines equality, rather than comparing by identity."""
     return kind.__eq__ is not object.__eq__
 
 
 def attributes(value: Any) -> dict[str, Any]:
-    """The contents of an object's `__dict__` and slots, by name."""
+    """Returns the contents of an object's `__dict__` and slots, by name."""
     found = dict(getattr(value, "__dict__", {}))
     for name in slots_of(value.__class__):
         with contextlib.suppress(AttributeError):
@@ -50,7 +50,7 @@ def attributes(value: Any) -> dict[str, Any]:
 
 
 def declared_fields(kind: type) -> list[tuple[type, str, Any]]:
-    """The annotated fields of a class and its bases: who declares each, its name and its annotation."""
+    """Returns the declaring class, name and annotation of each field of a class and its bases."""
     return [
         (base, name, annotation)
         for base in reversed(kind.__mro__)
@@ -61,7 +61,7 @@ def declared_fields(kind: type) -> list[tuple[type, str, Any]]:
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
-    """Those of a class or function. Names that are not defined cause no error."""
+    """Returns the annotations of a class or function, without failing on undefined names."""
     if sys.version_info >= (3, 14):
         import annotationlib
 
@@ -70,14 +70,14 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 
 
 def digest(texts: Iterable[str]) -> str:
-    """The same in every process: without the order of the texts, and the addresses in them."""
+    """Hashes texts, ignoring their order and any memory addresses, so that all processes agree."""
     text = re.sub(r" at 0x\w+", "", "\n".join(sorted(texts)))
     return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:12]
 
 
 @functools.lru_cache(maxsize=1024)
 def label_of(kind: type) -> str:
-    """`module:name:digest`. The digest changes with the fields, so that older values are not read."""
+    """Returns `module:name:digest`. The digest changes with the fields, so that older values are not read."""
     if issubclass(kind, Enum):
         fields = [f"{name}={member.value!r}" for name, member in kind.__members__.items()]
     else:

@@ -33,8 +33,9 @@ class Encoded(NamedTuple):
     """A value that is ready to be stored.
 
     Attributes:
-        data: its stored form, of any size. None: it would not come back unchanged, so it is not cached.
-        value: what the caller of the function gets.
+        data: The stored form, of any size, or None if the value would not survive a round trip and so is not
+            cached.
+        value: The value that the function's caller receives.
     """
 
     data: bytes | None
@@ -42,13 +43,15 @@ class Encoded(NamedTuple):
 
 
 class Codec:
-    """Any thread may use it. Raises InvalidError for a wrong `serializer`.
+    """Encodes and decodes the values of one cache. Any thread may use it.
 
     Args:
-        serializer: the caller's choice, or the type of the values. None: the return type of `function`.
-        function: the function that returns the values, if there is one.
-        is_batch: it returns a mapping from keys to the values.
-        is_row: values are written back. One that lacks a field is loaded again, as its row may have that.
+        serializer: A serializer, the type of the values, or None to use the return type of `function`.
+            Anything else raises InvalidError.
+        function: The function that returns the values, if there is one.
+        is_batch: Whether the function returns a mapping from keys to values.
+        is_row: Whether values are written back to a table. A value that lacks a field is then reloaded,
+            because its row may have that field.
     """
 
     def __init__(
@@ -72,11 +75,11 @@ class Codec:
 
     @property
     def is_default(self) -> bool:
-        """Whether the caller has chosen no `dumps` and `loads`."""
+        """Whether the default serializer is in use, rather than a custom `dumps` and `loads`."""
         return self._own is None
 
     def for_call(self, load: Callable[[], Any]) -> Codec:
-        """The codec for a loader of a single call. Its return type counts if this one has no other source."""
+        """Returns the codec for a one-off loader, whose return type applies if the cache has none."""
         if self._type is not None or self._function is not None:
             return self
         annotation, namespace = annotation_of(load)
@@ -92,7 +95,7 @@ class Codec:
 
     @functools.cached_property
     def _default(self) -> DefaultSerializer:
-        """Made at the first use: the return type may name a class that is defined after the function."""
+        """The default serializer, created lazily because the return type may be a forward reference."""
         if self._type is not None:
             returned = ReturnType(self._type, {})
         else:
@@ -100,13 +103,13 @@ class Codec:
         return DefaultSerializer(returned, may_use_typed=True)
 
     def encode(self, value: Any, key: bytes) -> Encoded:
-        """Raises BadValueError."""
+        """Serializes a value for the cache, or raises BadValueError."""
         if value is None:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
     def encode_bare(self, value: Any, key: bytes, doubts: Sequence[FieldPath] = ()) -> bytes:
-        """For a table: without marks, and by default as plain JSON. Raises BadValueError."""
+        """Serializes a value for a table, without marks and by default as JSON. Raises BadValueError."""
         if self._own is not None:
             data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
             if data is not None and not data.startswith(RESERVED):
@@ -122,7 +125,7 @@ class Codec:
             raise BadValueError(message) from problem
 
     def decode(self, data: bytes) -> Any:
-        """May raise any exception; it then counts as missing."""
+        """Deserializes a value. It may raise any exception, which callers treat as a miss."""
         if data == ABSENT:
             return None
         if self._own is None:
@@ -191,7 +194,7 @@ def _reason(problem: Exception) -> str:
 
 
 def _was_accepted(value: Any) -> bool:
-    """Whether earlier versions cached it, as JSON. It must not become an error."""
+    """Returns whether earlier releases cached the value as JSON, in which case it must not raise now."""
     try:
         JSON.dumps(value)
     except (TypeError, ValueError, RecursionError):
@@ -200,11 +203,11 @@ def _was_accepted(value: Any) -> bool:
 
 
 class Difference(NamedTuple):
-    """What has changed.
+    """A difference between a value and its deserialized copy.
 
     Attributes:
-        text: where and how, without contents, which may be secret.
-        is_loss: an object has kept its class, but is no longer equal.
+        text: Where and how they differ. It omits the contents, which may be secret.
+        is_loss: Whether an object kept its class but is no longer equal.
     """
 
     text: str
@@ -212,7 +215,10 @@ class Difference(NamedTuple):
 
 
 def difference(value: Any, copy: Any) -> Difference | None:
-    """The first change that a serializer has made. None also for what cannot be compared, such as arrays."""
+    """Returns the first change that a serializer made to a value.
+
+    Returns None if there is none, or if the values cannot be compared, as with arrays.
+    """
     if type(copy).__module__ != "builtins" and not isinstance(value, type(copy)):
         return None  # `loads` was written to make this other class
     try:
@@ -249,7 +255,7 @@ def _of_items(value: dict[Any, Any], copy: dict[Any, Any], path: str, step: str)
 
 
 def _of_objects(value: Any, copy: Any, path: str) -> Iterator[Difference]:
-    """Without `__eq__`, an attribute that differs may be one that does not matter."""
+    """Yields the differences between attributes. They count as losses only if the class has `__eq__`."""
     if value is not copy and value != copy:
         fields = {name: field for name, field in attributes(value).items() if name not in GIVEN_FIELDS}
         others = {name: field for name, field in attributes(copy).items() if name in fields}

@@ -27,11 +27,17 @@ from holdfast.patterns._values.tagged import KnownClasses, Tagged, Tree
 TYPED: Final = RESERVED + b"typed:"
 TAGGED: Final = RESERVED + b"tagged:"
 AS_IT_IS: Final = b"\t"
-"""Ends plain JSON that the return type must not convert: a list from `-> tuple`. Others see white space."""
+"""A suffix for plain JSON that the return type must not convert, such as a list from `-> tuple`.
+
+Other readers see it as white space.
+"""
 
 
 class DefaultSerializer:
-    """may_use_typed: every reader of the values has this return type."""
+    """Serializes each value in the first form that gives it back unchanged.
+
+    `may_use_typed` allows the typed form, which requires every reader to have the same return type.
+    """
 
     def __init__(self, returned: ReturnType, *, may_use_typed: bool) -> None:
         self._read = typed.reader(returned)
@@ -42,7 +48,7 @@ class DefaultSerializer:
         self._tagged = Tagged(KnownClasses(returned))
 
     def dumps(self, value: Any) -> bytes:
-        """Raises Unsupported, or whatever rebuilding the value raises."""
+        """Serializes a value. Raises Unsupported, or whatever rebuilding the value raises."""
         if _is_plain(value):
             with contextlib.suppress(ValueError):  # NaN, or too many digits
                 data = str(JSON.dumps(value)).encode()
@@ -58,12 +64,12 @@ class DefaultSerializer:
         return data
 
     def dumps_plain(self, value: Any) -> bytes:
-        """JSON for a row, which the return type converts back. May raise any exception."""
+        """Serializes a row as JSON that the return type can convert back. May raise any exception."""
         data = self._plain(value)
         return AS_TEXT + data if data.startswith(b'"') else data
 
     def has_filled_in(self, data: bytes, value: Any) -> bool:
-        """Whether `loads` has given the value defaults for fields that the data lacks."""
+        """Returns whether `loads` filled in defaults for fields that the data lacks."""
         if self._is_json or data.startswith((TYPED, TAGGED)):
             return False
         if rows.borrows_defaults(value):
@@ -89,7 +95,7 @@ class DefaultSerializer:
         raise ValueError("it would come back changed")
 
     def loads(self, data: bytes) -> Any:
-        """May raise any exception."""
+        """Deserializes a value in any of the stored forms. May raise any exception."""
         if data.startswith(self._typed_mark) and self._tries_typed:
             return self._read(data[len(self._typed_mark) :])
         if data.startswith(TAGGED):

@@ -1,4 +1,4 @@
-"""Tells the job in which zone the program's Django keeps times in SQLite. The file does not show that."""
+"""Tells the write-behind job which time zone Django uses in SQLite, which the file does not record."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _TIME: Final = re.compile(rb'"\d{4}-?\d\d-?\d\d')
 
 
 def marked(data: bytes) -> bytes:
-    """The JSON of a row, with the zone if it may have a time and the program uses Django with SQLite."""
+    """Adds the time zone to a row's JSON if it may contain a time and the program uses Django on SQLite."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if settings is None or not settings.configured or not _TIME.search(data):
         return data

@@ -31,15 +31,15 @@ _JSON_TYPES: Final = (types.NoneType, bool, int, float, str, list, dict, object,
 
 
 class ReturnType:
-    """An annotation, and what it refers to at any depth.
+    """A resolved annotation, and everything that it refers to at any depth.
+
+    With `is_batch`, the given annotation describes a mapping, and its value type is used.
 
     Attributes:
-        annotation: resolved; Any if that is not possible.
-        classes: all but those of JSON.
-        names: the words of the annotations that cannot be resolved.
-        is_json: `json.loads` makes values of this type.
-
-    With `is_batch`, the annotation is that of a mapping from keys to the values.
+        annotation: The resolved annotation, or Any if it cannot be resolved.
+        classes: All classes that it refers to, except the JSON types.
+        names: The identifiers in annotations that cannot be resolved.
+        is_json: Whether `json.loads` already produces values of this type.
     """
 
     def __init__(self, annotation: Any, namespace: dict[str, Any], *, is_batch: bool = False) -> None:
@@ -82,7 +82,7 @@ class ReturnType:
             self._visit(each)
 
     def _visit_class(self, kind: type) -> tuple[Any, ...]:
-        """Returns the types of its fields."""
+        """Records a class and returns the types of its fields."""
         if kind in _JSON_TYPES or kind.__module__ == "collections.abc":
             self.is_json &= not issubclass(kind, collections.abc.Set)
             return ()
@@ -94,7 +94,7 @@ class ReturnType:
 
 
 def annotation_of(function: Callable[..., Any] | None) -> tuple[Any, dict[str, Any]]:
-    """The return annotation of any callable, and the names that it may use."""
+    """Returns the return annotation of any callable, and the namespace in which to resolve it."""
     found: Any = function
     while isinstance(found := inspect.unwrap(found), functools.partial):
         found = found.func

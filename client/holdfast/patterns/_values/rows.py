@@ -1,4 +1,4 @@
-"""A value as the JSON from which a write-behind job makes its row."""
+"""Encodes a value as the JSON from which a write-behind job builds its row."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _BINARY: Final = (bytes, bytearray, memoryview)
 
 
 class _Written:
-    """JSON that is ready."""
+    """A fragment of JSON that is already encoded."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
 
 
 def write(value: Any, unloaded: Sequence[FieldPath] = ()) -> bytes:
-    """unloaded: the fields to mark, parents first. May raise any exception."""
+    """Encodes a row, marking the `unloaded` fields, which are listed parents first. May raise anything."""
     plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, datetime, _Written), enc_hook=_of_model)
     for *parents, name in reversed(unloaded):
         with contextlib.suppress(LookupError, TypeError, ValueError):  # a Struct may omit it, or be an array
@@ -36,7 +36,7 @@ def write(value: Any, unloaded: Sequence[FieldPath] = ()) -> bytes:
 
 
 def name_of(key: Any) -> str:
-    """A key of a dict, or an index, as a part of a path."""
+    """Converts a dict key or an index to a path component."""
     return key if type(key) is str else str(msgspec.to_builtins(key, enc_hook=str))
 
 
@@ -47,7 +47,7 @@ def _inside(plain: Any, name: str) -> Any:
 
 
 def adds_fields(written: Any, stored: Any) -> bool:
-    """Whether a value has got fields, such as defaults, which it lacked as it was stored."""
+    """Returns whether `written` has fields, such as defaults, that `stored` lacks."""
     if isinstance(written, dict) and isinstance(stored, dict):
         names = {str(name): item for name, item in stored.items()}
         return any(name not in names or adds_fields(item, names[name]) for name, item in written.items())
@@ -55,7 +55,10 @@ def adds_fields(written: Any, stored: Any) -> bool:
 
 
 def borrows_defaults(value: Any) -> bool:
-    """Msgspec leaves the defaults of a dataclass to its class, and writes them only after a `replace`."""
+    """Returns whether a dataclass in the value takes a field from its class instead of storing it.
+
+    Msgspec leaves such defaults on the class, and writes them only after a `replace`.
+    """
     if dataclasses.is_dataclass(value):
         own, names = attributes(value), (field.name for field in dataclasses.fields(value) if field.init)
         return any(name not in own or borrows_defaults(own[name]) for name in names)
@@ -86,7 +89,7 @@ def _of_model(model: Any) -> Any:
 
 
 def _corrected(written: Any, value: Any, given: Any) -> Any:
-    """Pydantic's JSON of `value`. A None that is not in `given` is left out, so that it empties no column."""
+    """Adjusts pydantic's JSON for a row. A None that is not in `given` is omitted, so it clears no column."""
     if isinstance(written, dict) and isinstance(value, dict) and isinstance(given, dict):
         return {
             name: _corrected(item, value.get(name), given.get(name, item))

@@ -14,10 +14,18 @@ V = TypeVar("V")
 
 
 class Serializer(NamedTuple, Generic[V]):
-    """Two functions, such as `Serializer(Message.SerializeToString, Message.FromString)` for protobuf.
+    """A pair of functions that convert cached values to bytes and back.
 
-    Callers get what `loads` makes, with a ChangedValueWarning if that differs from the function's result.
+    ```python
+    protobuf = Serializer(Message.SerializeToString, Message.FromString)
+    ```
+
+    Callers receive the output of `loads`, with a `ChangedValueWarning` if it differs from the original value.
     Dataclasses and pydantic models need no serializer.
+
+    Attributes:
+        dumps: Converts a value to `bytes` or `str`.
+        loads: Converts stored bytes back to a value.
     """
 
     dumps: Callable[[V], bytes | str]
@@ -25,12 +33,12 @@ class Serializer(NamedTuple, Generic[V]):
 
 
 def as_bytes(value: bytes) -> bytes:
-    """Unlike `bytes`, it refuses numbers."""
+    """Converts a buffer to bytes. Unlike `bytes()`, it rejects numbers."""
     return bytes(memoryview(value))
 
 
 class _Unpickler(pickle.Unpickler):
-    """Notes the classes that a pickle uses."""
+    """Records the classes that a pickle uses."""
 
     def __init__(self, data: bytes) -> None:
         super().__init__(io.BytesIO(data))
@@ -44,7 +52,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def _pickled(value: Any) -> bytes:
-    """A pickle, then the digest of its classes. `pickle.loads` ignores that."""
+    """Pickles a value and appends a digest of its classes, which `pickle.loads` ignores."""
     data = pickle.dumps(value, protocol=5)
     reader = _Unpickler(data)
     reader.load()
@@ -62,9 +70,15 @@ def _unpickled(data: bytes) -> Any:
 JSON: Final[Serializer[Any]] = Serializer(
     json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode, json.loads
 )
+"""Stores values as plain JSON."""
 TEXT: Final[Serializer[str]] = Serializer(str.encode, bytes.decode)
+"""Stores `str` values as UTF-8."""
 BYTES: Final[Serializer[bytes]] = Serializer(as_bytes, bytes)
+"""Stores `bytes` and other buffers without conversion."""
 PICKLE: Final[Serializer[Any]] = Serializer(_pickled, _unpickled)
-"""For any object. Whoever can write to the namespace can then run code in your processes."""
+"""Stores any picklable object. Anyone who can write to the namespace can then run code in your processes."""
 NOT_COMPARED: Final = (PICKLE.loads, pickle.loads, BYTES.loads)
-"""No warning for their changes: objects decide how they are pickled, and BYTES takes buffers."""
+"""The deserializers whose changes cause no warning.
+
+Objects control their pickling, and BYTES takes buffers.
+"""

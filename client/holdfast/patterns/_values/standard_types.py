@@ -1,4 +1,4 @@
-"""The types of the standard library that are cached, as simpler values and back."""
+"""Converts the supported standard library types to simpler values and back."""
 
 from __future__ import annotations
 
@@ -29,14 +29,17 @@ _TEXTUAL: Final[tuple[type, ...]] = (
 
 
 class Unsupported(Exception):
-    """A part of a value has a type that cannot be rebuilt. path: where it is, such as `[0].owner`."""
+    """Part of a value has a type that cannot be rebuilt. `path` locates it, as in `[0].owner`."""
 
     def __init__(self, kind: type) -> None:
         self.kind, self.path = kind, ""
 
 
 def _clock(value: datetime | time) -> str | list[Any]:
-    """Text, with what that lacks. A zone of pytz or dateutil becomes a `timezone` if its offset is fixed."""
+    """Encodes a time as ISO text, adding its fold and zone if the text cannot express them.
+
+    A pytz or dateutil zone becomes a `timezone` if its offset is fixed.
+    """
     zone = value.tzinfo
     more: dict[str, str | None] = {}
     if type(zone) is ZoneInfo and zone.key:
@@ -74,7 +77,7 @@ def _with_factory(value: defaultdict[Any, Any]) -> list[Any]:
 
 
 def _with_format(view: memoryview) -> list[Any]:
-    """psycopg2 returns binary columns as views."""
+    """Encodes a memoryview, which psycopg2 returns for binary columns, as its bytes and format."""
     if view.ndim != 1:
         raise Unsupported(memoryview)
     return [view.tobytes(), view.format]

@@ -36,34 +36,35 @@ from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.standard_types import BUILDERS, SCALARS, STANDARD, Unsupported
 
 _INT_BITS_MAX: Final = 14_000  # Python refuses to write more than 4300 digits
-_LAYOUTS_MAX: Final = 1024  # that one reader keeps
+_LAYOUTS_MAX: Final = 1024  # per reader
 _MUTABLE: Final = (list, dict, set, OrderedDict)
 _IMMUTABLE: Final = (tuple, frozenset, str, bytes, int, float)
 _cached_here: WeakValueDictionary[str, type] = WeakValueDictionary()
 
 
 def is_url(kind: type) -> bool:
-    """Pydantic's URLs keep their parts outside of Python, but are rebuilt from their text."""
+    """Returns whether a class is a pydantic URL, which keeps its state natively but is rebuilt from text."""
     return kind.__module__.startswith("pydantic") and hasattr(kind, "unicode_string")
 
 
 def is_record(kind: type) -> bool:
-    """Whether it is a dataclass, or a class of pydantic, attrs or msgspec."""
+    """Returns whether a class is a dataclass, or a pydantic, attrs or msgspec class."""
     marks = (*GIVEN_FIELDS, "__attrs_attrs__", "__struct_fields__")
     return dataclasses.is_dataclass(kind) or any(hasattr(kind, mark) for mark in marks)
 
 
 def _has_only_attributes(kind: Any, base: Any) -> bool:
-    """Whether a copy of the attributes is as good as the object. Not if it is compared by identity."""
+    """Returns whether copying the attributes reproduces an object, which is untrue if identity matters."""
     is_value = is_record(kind) or has_equality(kind)
     is_special = kind.__reduce__ is not base.__reduce__ or hasattr(kind, "__del__")
     return base in (object, *_MUTABLE, *_IMMUTABLE) and is_value and not is_special
 
 
 class KnownClasses:
-    """Those of the return type, their subclasses, the types of their fields, and what this process cached.
+    """The classes that a function's stored values may name, so that stored bytes never cause an import.
 
-    The stored values of a function may name only these classes, so stored bytes cause no import.
+    They are the classes of the return type, their subclasses, the types of their fields, and any class that
+    this process has cached.
     """
 
     def __init__(self, returned: ReturnType) -> None:
@@ -73,13 +74,13 @@ class KnownClasses:
         self._declare(returned)
 
     def add(self, kind: type) -> str:
-        """Notes a class that the function has returned. Returns its label."""
+        """Records a class that the function has returned, and returns its label."""
         label = label_of(kind)
         self._by_label[label] = _cached_here[label] = kind
         return label
 
     def find(self, label: str) -> type:
-        """Raises KeyError if the class is not loaded, is not expected, or has changed."""
+        """Returns the class for a label. Raises KeyError if it is not loaded, unexpected or changed."""
         if label not in self._by_label and (cached := _cached_here.get(label)):
             return cached
         if label not in self._by_label:
@@ -108,7 +109,7 @@ class Tree:
         self.root = self._node(value)
 
     def describes(self, value: Any) -> bool:
-        """Whether it has the same types and contents. Unlike `==`, text separates 1 from True and 1.0."""
+        """Returns whether a value has the same types and contents. Unlike `==`, it tells 1 from True."""
         return repr(Tree(value).root) == repr(self.root)
 
     def _node(self, value: Any) -> Any:
@@ -150,13 +151,13 @@ class Tagged:
         self._decoder = json.JSONDecoder(object_hook=self._built)
 
     def dumps(self, tree: Tree) -> bytes:
-        """Its classes are known from now on."""
+        """Serializes a tree and registers its classes."""
         self._learn(tree.layouts.values())
         layouts = [(self._classes.add(kind), names) for kind, names in tree.layouts.values()]
         return "\n".join(json.dumps(line, separators=(",", ":")) for line in (tree.root, layouts)).encode()
 
     def loads(self, data: bytes) -> Any:
-        """May raise any exception."""
+        """Rebuilds a value from tagged JSON. May raise any exception."""
         root, layouts = data.decode().split("\n")
         try:
             return self._decoder.decode(root)
@@ -179,7 +180,7 @@ def _tag_of(kind: type, names: tuple[str, ...]) -> str:
 
 
 def _parts(value: Any) -> tuple[Any, dict[str, Any]]:
-    """What the native base of an object holds, and its attributes."""
+    """Splits an object into the content of its native base and its attributes."""
     kind = type(value)
     if isinstance(value, Enum):
         return value.value, {}
@@ -196,7 +197,7 @@ def _parts(value: Any) -> tuple[Any, dict[str, Any]]:
 
 
 def _builder(kind: Any, names: tuple[str, ...]) -> Callable[[list[Any]], Any]:
-    """The reverse of `_parts`. It takes the content, followed by the attributes."""
+    """Returns a function that reverses `_parts`, given a list of the content and the attributes."""
     if issubclass(kind, Enum) or is_url(kind):
         return lambda parts: kind(parts[0])
     if issubclass(kind, msgspec.Struct):

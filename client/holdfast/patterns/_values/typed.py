@@ -1,4 +1,4 @@
-"""Reads plain JSON by a return type, with msgspec. For types with pydantic's models, with pydantic."""
+"""Decodes plain JSON into a return type, using pydantic if the type has models and msgspec otherwise."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _HOOKS: Final = ("__post_init__", "__attrs_attrs__", "__pydantic_validator__", "
 
 
 def reader(returned: ReturnType) -> Callable[[bytes], Any]:
-    """Its result raises an exception for JSON that does not fit the type."""
+    """Returns a function that decodes JSON into the type, and raises if the JSON does not fit."""
     if returned.annotation in _BINARY:
         return lambda data: (
             msgspec.json.decode(data, type=bytes) if data.startswith(AS_BASE64) else json.loads(data)
@@ -34,7 +34,7 @@ def reader(returned: ReturnType) -> Callable[[bytes], Any]:
 
 
 def converter(returned: ReturnType) -> Callable[[Any], Any]:
-    """Its result makes a value of the type from a row of a database, or raises an exception."""
+    """Returns a function that converts a database row to the type, and raises if the row does not fit."""
     if returned.is_json:
         return lambda row: row
     with contextlib.suppress(Exception):
@@ -50,12 +50,12 @@ def _has_models(returned: ReturnType) -> bool:
 
 
 def is_passive(returned: ReturnType) -> bool:
-    """Whether reading runs no code of the classes. That could give another result tomorrow."""
+    """Returns whether decoding runs none of the classes' own code, whose result could change over time."""
     return not any(hasattr(kind, hook) for kind in returned.classes for hook in _HOOKS)
 
 
 def write(value: Any) -> bytes:
-    """JSON without types. May raise any exception."""
+    """Encodes a value as JSON without type information. May raise any exception."""
     return msgspec.json.encode(value)
 
 
@@ -69,7 +69,10 @@ def _pydantic_reader(annotation: Any) -> Callable[[bytes], Any]:
     adapter = pydantic.TypeAdapter(annotation)
 
     def read(data: bytes) -> Any:
-        """Pydantic ignores a field under another name than its alias, and writes secrets as asterisks."""
+        """Decodes a model, and raises if it differs from what was stored.
+
+        Pydantic ignores a field that is not stored under its alias, and writes secrets as asterisks.
+        """
         value, stored = adapter.validate_json(data), json.loads(data.replace(b'+00:00"', b'Z"'))
         again = (
             adapter.dump_json(value, by_alias=by_alias, exclude_unset=True) for by_alias in (True, False)

@@ -22,13 +22,13 @@ from holdfast.patterns._values.standard_types import SCALARS
 
 _REQUIRED: Final = object()
 _MADE: Final = object()
-"""For a default that code computes, such as the time. Any content may be that."""
+"""Stands for a computed default, such as the current time. Any value might be such a default."""
 _Defaults = dict[FieldPath, bytes | None]
-"""For each field that may have its default: its content if the default is computed."""
+"""Maps each field that may hold its default to its content, or to None if the default is constant."""
 
 
 def check(value: Any, data: bytes) -> None:
-    """The program is to get this value, stored as `data`. Raises ValueError if doubts would be lost."""
+    """Raises ValueError if decoding `data` as `value` would lose track of a field that is in doubt."""
     if DEFAULT in data and not data.startswith(RESERVED) and len(_unsure(value, data)) < data.count(DEFAULT):
         raise ValueError("this loader reads a field that the writer's may have left out")
 
@@ -36,7 +36,13 @@ def check(value: Any, data: bytes) -> None:
 async def doubts(
     own: _Defaults, cached: tuple[Any, bytes] | None, load: Callable[[], Awaitable[Any]]
 ) -> list[FieldPath]:
-    """own: `defaults` of a value that is written. cached: the key's value, and its stored form."""
+    """Returns the fields of a written value that the loader may have left at their defaults.
+
+    Args:
+        own: The `defaults` of the value that is being written.
+        cached: The key's cached value and its stored form, if there is one.
+        load: Calls the loader for the key.
+    """
     before = _unsure(*cached) if cached else _unsure(await load(), RESERVED)
     same = [path for path in own if path in before and before[path] == own[path]]
     # The program has changed the others, unless each load computes them again, as a random id.
@@ -49,7 +55,7 @@ async def doubts(
 
 
 def defaults(value: Any) -> _Defaults:
-    """Also in nested objects, which come after their parents."""
+    """Returns the fields that may hold their defaults. Nested fields come after their parents."""
     return {
         path: _content(item) if default is _MADE else None
         for path, item, default, _ in _optional(value)
@@ -58,7 +64,7 @@ def defaults(value: Any) -> _Defaults:
 
 
 def _unsure(value: Any, data: bytes) -> _Defaults:
-    """The defaults of a cached value that neither its loader nor its writer is known to have given."""
+    """Returns the defaults of a cached value that neither its loader nor its writer is known to have set."""
     is_loaded = data.startswith(RESERVED)
     marked = set(() if is_loaded else defaults_in(data))
     paths = {
@@ -76,7 +82,7 @@ def _content(item: Any) -> bytes:
 
 
 def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any, Any, bool | None]]:
-    """The fields with a default: path, content, default, and whether it was given, if that is recorded."""
+    """Yields the path, value and default of each optional field, and whether it was set (None if unknown)."""
     if isinstance(value, dict | list | tuple):
         for place, item in value.items() if isinstance(value, dict) else enumerate(value):
             if type(item) not in SCALARS:
@@ -90,7 +96,7 @@ def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any
 
 @functools.lru_cache(maxsize=1024)
 def _fields(kind: Any) -> list[tuple[str, str, Any]]:
-    """For each: its name, its name in JSON, and its default."""
+    """Returns the name, JSON name and default of each field of a class."""
     found: list[tuple[str, str, Any, Any]]  # the last is a factory
     if declared := getattr(kind, "__pydantic_fields__", None) or _model_fields(kind):
         absent: Any = _REQUIRED
@@ -144,12 +150,15 @@ def _fields(kind: Any) -> list[tuple[str, str, Any]]:
 
 
 def _model_fields(kind: Any) -> Any:
-    """Before pydantic 2.10, only its dataclasses have `__pydantic_fields__`."""
+    """Returns a pydantic model's fields. Before 2.10, only dataclasses have `__pydantic_fields__`."""
     return kind.model_fields if hasattr(kind, "__pydantic_fields_set__") else None
 
 
 def _default(default: Any, factory: Any, has_hook: bool) -> Any:
-    """A hook may replace any default. The program's factories are not called: they may count or query."""
+    """Returns a field's default, or `_MADE` if a hook or a custom factory may compute it.
+
+    The application's factories are never called, because they may count or run queries.
+    """
     if has_hook or (factory and factory not in (list, dict, set)):
         return _MADE
     return factory() if factory else default
