@@ -41,24 +41,26 @@ _FLAGS = {
 }
 
 GC_OBJECTS = 10_000
-"""Allocations minus deallocations that trigger a collection of the youngest generation."""
+"""The number of allocations minus deallocations that triggers a young collection."""
 GC_YOUNG, GC_MIDDLE = 0, 2**31 - 1
-"""How many collections of a generation trigger one of the next. A collection stops the node for up to
-0.5 us an object. So the middle generation stays small, and monitoring/young_garbage.py decides about the
-oldest."""
+"""How many collections of a generation trigger a collection of the next one.
+
+A collection pauses the node for up to 0.5 us per object. The middle generation is therefore kept small, and
+monitoring/young_garbage.py decides when to collect the oldest.
+"""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Entry point; returns the exit status."""
+    """Runs the node, or all nodes of this host, and returns the exit status."""
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _stop_starting)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    while (spare := os.open(os.devnull, os.O_RDWR)) <= 2:  # libuv aborts if a socket has got such a number
+    while (spare := os.open(os.devnull, os.O_RDWR)) <= 2:  # libuv aborts if a socket gets fd 0, 1 or 2
         os.set_inheritable(spare, True)
     os.close(spare)
     options = _parser().parse_args(arguments)
     gc.disable()  # imports leave little garbage, and collections would take a fifth of their time
-    # Imported after the handlers are installed, because it takes a large part of a second.
+    # These imports take much of a second, so they come after the signal handlers are installed.
     from holdfast._shared import logs
 
     from holdfast_node.config import ConfigError, load, processes
@@ -151,7 +153,7 @@ def _parser() -> argparse.ArgumentParser:
         parser.add_argument(f"--{name.replace('_', '-')}", help=text)
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
     parser.add_argument("--processes", help="how many nodes run on this host, or auto")
-    parser.add_argument("--process", type=int, help=argparse.SUPPRESS)  # which of them this is; see host.py
+    parser.add_argument("--process", type=int, help=argparse.SUPPRESS)  # this node's number; see host.py
     parser.add_argument(
         "--insecure",
         action="store_true",

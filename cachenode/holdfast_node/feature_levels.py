@@ -1,12 +1,12 @@
-"""Feature levels: which formats and rules all nodes of a cluster use.
+"""Feature levels, which determine the formats and rules that all nodes of a cluster use.
 
-Whatever an older program cannot read, or would apply differently, belongs to a level. Level 0 is release
-0.1.0. Four numbers exist, and none exceeds the one before it:
+Anything that an older release cannot read, or would apply differently, belongs to a level. Level 0 is release
+0.1.0. There are four kinds of level, and none exceeds the one listed before it:
 
-    program   the highest level that this program knows: LEVEL_MAX
-    stored    of a data directory: programs below it refuse to open the directory
-    active    of the cluster, in the state of the placement group
-    group     of a shard, in its replicated state; it decides how the shard's entries are applied
+- The program level, `LEVEL_MAX`, is the highest level that this release knows.
+- The stored level belongs to a data directory. A release below that level refuses to open the directory.
+- The active level belongs to the cluster, and is part of the placement group's state.
+- The group level is part of a shard's replicated state, and decides how the shard's entries are applied.
 
 See docs/design/feature-levels.md.
 """
@@ -68,7 +68,7 @@ FEATURES: Final = {
         "values are compressed and snapshots hold pages, so nodes take more keys and start sooner",
     ),
 }
-"""What each level brings, for `holdfast cluster upgrade`."""
+"""The features that each level adds, as `holdfast cluster upgrade` lists them."""
 
 LEVEL_MAX: Final = max(FEATURES)
 ACCESS_LEVEL: Final = 2
@@ -81,7 +81,10 @@ REVOCATION_LEVEL: Final = 4
 EARLIER_CERTIFICATES_LEVEL: Final = 5
 RECOVERY_LEVEL: Final = 4
 MEMORY_REPORTS_LEVEL: Final = 4
-"""Of the receiver's program. They are not stored, so the active level does not matter."""
+"""The program level that a node needs to receive memory reports.
+
+The reports are not stored, so the active level does not matter.
+"""
 LIMITS_LEVEL: Final = 4
 EVICTION_LEVEL: Final = 4
 QUEUES_LEVEL: Final = 4
@@ -101,7 +104,7 @@ CONNECTIONS_LEVEL: Final = 5
 LEASES_LEVEL: Final = 5
 FIRST_RIGHTS_LEVEL: Final = 5
 POLICY_ORDERS_LEVEL: Final = 5
-"""Of the receiver's program, as MEMORY_REPORTS_LEVEL."""
+"""The program level that a node needs to receive policy orders, whatever the active level."""
 
 SPREAD_FIRST_MAP_LEVEL: Final = 6
 TRIALS_LEVEL: Final = 6
@@ -114,7 +117,7 @@ UNCACHED_ROWS_LEVEL: Final = 7
 
 
 def known(level: int) -> int:
-    """The level that an entry or a snapshot names. Raises ValueError if this program does not know it."""
+    """Returns the level of an entry or snapshot, or raises ValueError if it is too new."""
     if level > LEVEL_MAX:
         raise ValueError(f"it needs feature level {level}, and this release knows levels up to {LEVEL_MAX}")
     return level

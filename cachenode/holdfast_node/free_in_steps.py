@@ -1,10 +1,10 @@
 """Frees the memory of a large state in steps.
 
-Freeing a million keys takes about 0.2 s, and the node's event loop would do nothing else. A retired replica,
-its group and its services also refer to each other in cycles, so their memory is only freed by a full garbage
-collection, which is rare. Emptied first, what remains is small.
+Freeing a million keys at once would block the event loop for about 0.2 s. A retired replica, its group and
+its services also form reference cycles, so only a full garbage collection frees them, and those are rare.
+Emptying the state first leaves little memory waiting for that collection.
 
-A state may share keys with another one. Each gives up only its own references.
+A state may share keys with another state. Each one drops only its own references.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Protocol
 from holdfast_node.run_in_slices import run_in_slices
 
 STEP_ITEMS = 1000
-"""Takes about 0.25 ms."""
+"""The number of items freed in one step, which takes about 0.25 ms."""
 
 
 class Freeable(Protocol):
     """A state that is no longer used."""
 
     def free(self, count: int) -> bool:
-        """Drops about `count` keys, events or session records. True: some are left."""
+        """Drops about `count` keys, events or session records, and returns whether any are left."""
         ...
 
 

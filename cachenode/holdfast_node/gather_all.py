@@ -1,4 +1,4 @@
-"""Runs calls at the same time, so that none outlives their caller."""
+"""Runs calls concurrently without letting any of them outlive the caller."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 async def gather_all(work: Iterable[Awaitable[T]]) -> list[T]:
-    """Waits for all, also after a failure, which it then raises."""
+    """Awaits all the work even if some of it fails, then raises the first error or returns the results."""
     results = await asyncio.gather(*work, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):

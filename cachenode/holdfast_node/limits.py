@@ -1,12 +1,12 @@
-"""The limits that clients meet or replicas share, each with its unit and reason, and how they relate.
+"""The limits that clients can hit or replicas must agree on, and the relations between them.
 
 Invariants:
-- The comment states what happens when a limit is reached; nothing hangs because of one.
-- Replicas apply entries by the limits of entries, exactly once and state. Changing one of these needs a new
-  `commands.VERSION`; otherwise replicas of two releases would differ.
+- A limit's comment states what happens when it is reached. No limit makes anything hang.
+- The sections "entries", "exactly once" and "state" affect how replicas apply entries. Changing one of those
+  limits needs a new `commands.VERSION`, or replicas of two releases would diverge.
 
-Election timing is in the configuration, limits of the WAL and the transport are in holdfast_raft.
-After TigerBeetle's constants.zig.
+Election timing is in the configuration, and the limits of the WAL and the transport are in holdfast_raft.
+This module is modelled on TigerBeetle's constants.zig.
 """
 
 from __future__ import annotations
@@ -28,48 +28,51 @@ GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 
 # ---- connections and calls (docs/reference/limits.md says what a client sees) --------------------------
 
-# Connections and their calls are checked at this interval. A silent one is pinged at every second check. The
-# kernel ends it if the client's host does not acknowledge that, so a lost host is noticed within 17 s.
+# Connections and their calls are checked at this interval. An idle connection is pinged at every second
+# check. The kernel closes it if the client's host does not acknowledge the ping, so a lost host is noticed
+# within 17 s.
 CHECK_S: Final = 3.5
-# Checks for which a client's process may be silent, as at a breakpoint: 5 minutes.
+# A client's process may be silent, for example at a breakpoint, for this many checks (5 minutes).
 SILENT_CHECKS_MAX: Final = 86
-# For the TLS handshake and the first message of the protocol.
+# The timeout for the TLS handshake and the first message of the protocol.
 PREFACE_S: Final = 10.0
 # How long a TLS handshake may wait for its turn. gRPC clients give up after 20 s, so in a longer queue the
 # node would work only for clients that have left.
 HANDSHAKE_WAIT_S: Final = 10.0
-# Checks for which an incomplete request may get no byte, and a finished response may lose none.
+# For how many checks an incomplete request may receive no bytes, and a finished response may go unread.
 REQUEST_CHECKS_MAX: Final = 3
 RESPONSE_CHECKS_MAX: Final = 17
-# Checks for the whole body of an HTTP request that is no stream: 5 minutes. Beyond it: 408.
+# The body of a non-streaming HTTP request must arrive within this many checks (5 minutes), or it gets a 408.
 UPLOAD_CHECKS_MAX: Final = 86
-# Calls at a time on one connection. A client keeps further ones waiting.
+# Concurrent calls on one connection. The client queues any further calls.
 STREAMS_MAX: Final = 10_000
-# Calls at a time on all connections. Beyond it: REFUSED_STREAM. The reserve comes on top, for connections
-# with few calls, so that ten full connections do not lock everybody out.
+# Concurrent calls on all connections. Further calls get REFUSED_STREAM. An additional reserve is kept for
+# connections with few calls, so that ten full connections cannot lock everybody out.
 NODE_CALLS_MAX: Final = 100_000
 NODE_CALLS_RESERVE: Final = 10_000
 FEW_CALLS: Final = 100
-# Streaming calls on all connections; each takes about 12 KB. Beyond it: REFUSED_STREAM, except for the first
-# few of a connection, and on the device port.
+# Streaming calls on all connections, each of which takes about 12 KB. Further calls get REFUSED_STREAM,
+# except for the first few of a connection and calls on the device port.
 NODE_STREAMING_CALLS_MAX: Final = 30_000
 FEW_STREAMING_CALLS: Final = 4
-# The values of a call's headers. Beyond it: RESOURCE_EXHAUSTED. Beyond the second, GOAWAY.
+# The size of a call's headers. Values over the first limit get RESOURCE_EXHAUSTED, and a block over the
+# second gets GOAWAY.
 HEADER_BYTES_MAX: Final = 16 * KIB
 HEADER_BLOCK_BYTES_MAX: Final = 128 * KIB
-# Room for the longest name of a device, in a token or from a node that forwards. The rest is not kept.
+# This fits the longest device name, in a token or from a forwarding node. Any excess is discarded.
 AUTHORIZATION_BYTES_MAX: Final = 4096
-# Pings and settings between two checks, without a response between them. Beyond it: GOAWAY.
+# Pings and settings frames between two checks, with no response in between. More cause a GOAWAY.
 PINGS_MAX: Final = 10_000
-# Cancelled calls of one connection, after a burst of twice STREAMS_MAX. Beyond it: GOAWAY.
+# The rate of cancelled calls on one connection, after a burst of twice STREAMS_MAX. More cause a GOAWAY.
 RESETS_A_SECOND_MAX: Final = 10_000
 DEVICE_MESSAGE_BYTES_MAX: Final = 256 * KIB
-# Requests that are incomplete, unread or being served. Each is copied a few times. Beyond it: BUSY. The
-# reserve comes on top, for small requests, so that a few large ones do not lock everybody out.
+# The total size of requests that are incomplete, unread or being served. Each is copied a few times. Further
+# requests get BUSY. An additional reserve is kept for small requests, so that a few large ones cannot lock
+# everybody out.
 NODE_RECEIVED_BYTES_MAX: Final = 96 * MIB
 NODE_RECEIVED_BYTES_RESERVE: Final = 16 * MIB
 SMALL_REQUEST_BYTES: Final = 256 * KIB
-# Responses that wait for their clients. Beyond it the connection with the most is closed.
+# The total size of responses that clients have not read. Above it, the connection with the most is closed.
 NODE_UNTAKEN_BYTES_MAX: Final = 192 * MIB
 
 # ---- one operation (refused INVALID, the field is named) ---------------------------------------------
@@ -86,7 +89,7 @@ OPERATION_BYTES_MAX: Final = VALUE_BYTES_MAX + 4 * KIB
 # years it is probably meant as "never", which is 0.
 TTL_MS_MIN: Final = 10
 TTL_MS_MAX: Final = 10 * 365 * 24 * 3600 * 1000
-# For a longer bound use ANY.
+# A read that tolerates more staleness should use the level ANY.
 BOUND_MS_MAX: Final = 3_600_000
 # The age of an answer has 32 bits, which is 49.7 days. An older replica reports that its age is unknown.
 AGE_MS_MAX: Final = 2**32 - 2
@@ -106,8 +109,8 @@ SCAN_VISITS_MAX: Final = 2 * SCAN_ITEMS_MAX
 # Beyond these the call is refused INVALID.
 MANY_ROWS_MAX: Final = 1000
 MANY_REQUEST_BYTES_MAX: Final = 4 * MIB
-# The results of a GetMany. Beyond it, rows are answered TOO_MANY_KEYS. Together with 1 MiB of text and the
-# errors of rows it stays below the 4 MiB that gRPC clients accept by default.
+# The total size of a GetMany's results. Further keys get TOO_MANY_KEYS. Together with 1 MiB of text and the
+# per-key errors, the response stays below the 4 MiB that gRPC clients accept by default.
 MANY_RESULTS_BYTES_MAX: Final = 2 * MIB
 
 # ---- streams (a frame over a limit is refused as a whole, the stream continues) ------------------------
@@ -116,28 +119,30 @@ FRAME_BYTES_MAX: Final = 4 * MIB
 # One gRPC message: a frame, or a full page of answers, with room to spare. The SDK's channels have the same
 # limit.
 MESSAGE_BYTES_MAX: Final = 16 * MIB
-# The fields of a request, at any depth. Those of a small request are not counted. A frame and each of its
-# operations count separately.
+# The number of fields in a request, at any depth. Small requests are not checked. A frame and each of its
+# operations are counted separately.
 REQUEST_FIELDS_MAX: Final = 100_000
-# In the methods of Backup: a restore brings all namespaces and a whole access table, 3 fields for each row.
+# Backup methods allow more, because a restore carries all namespaces and a whole access table, with 3 fields
+# per row.
 RESTORE_FIELDS_MAX: Final = 2 * REQUEST_FIELDS_MAX
 UNCOUNTED_FIELDS_BYTES: Final = MIB
 FRAME_OPERATIONS_MAX: Final = 4096
 # Enough to keep a stream busy over many round trips. Further frames are not read.
 FRAMES_IN_FLIGHT_MAX: Final = 64
-# The same for a stream without a session, however small its frames are.
+# The in-flight limits of a stream without a session, however small its frames are.
 BARE_IN_FLIGHT_OPERATIONS: Final = 1024
 BARE_IN_FLIGHT_BYTES: Final = 4 * MIB
-# The link of another node carries the calls of all its callers. Those of a slow shard must not fill it.
+# A link from another node carries the calls of all that node's clients, and calls to a slow shard must not
+# fill it.
 LINK_FRAMES_IN_FLIGHT_MAX: Final = 16_384
-# Unanswered frames and unary calls of a node. Beyond it: BUSY.
+# The total size of a node's unanswered frames and unary calls. Further requests get BUSY.
 NODE_IN_FLIGHT_BYTES_MAX: Final = 256 * MIB
-# Operations that may be outstanding on a node, for each second that a frame may take (1 to 5). Even a slow
-# machine answers about this many in the time, so accepted operations are answered in time. Beyond it: BUSY,
-# without reading them.
+# Operations that may be outstanding on a node, per second that a frame may take (1 to 5). Even a slow machine
+# answers about this many per second, so accepted operations finish in time. Further operations get BUSY
+# without being read.
 NODE_IN_FLIGHT_OPERATIONS_A_SECOND: Final = 16_384
-# A reserve comes on top of both, of this fraction (1/n). It is for namespaces that hold less than the second
-# fraction, so that one namespace does not lock the others out.
+# Both limits have an additional reserve of 1/RESERVE_PARTS. It is for namespaces that hold less than
+# 1/LIGHT_TENANT_PARTS, so that one namespace cannot lock the others out.
 RESERVE_PARTS: Final = 4
 LIGHT_TENANT_PARTS: Final = 16
 SESSION_ID_BYTES: Final = 16
@@ -145,10 +150,10 @@ CLIENT_NAME_BYTES_MAX: Final = 128
 TIMEOUT_MS_DEFAULT: Final = 5_000
 TIMEOUT_MS_MAX: Final = 600_000
 TOKEN_ENTRIES_MAX: Final = 1024
-# Of a unary read, so that its frame to another node has room for it. Beyond it: BAD_TOKEN.
+# The token of a unary read must fit into a frame to another node. A larger one gets BAD_TOKEN.
 TOKEN_BYTES_MAX: Final = 5 * MIB // 2
-# The share of its time that a call may wait for its turn or for memory. The rest is for the work, or for the
-# refusal to arrive in time. Beyond it: BUSY.
+# The share of its timeout that a call may spend waiting for its turn or for memory before it gets BUSY. The
+# rest is left for the work, or for the refusal to arrive in time.
 WAIT_SHARE: Final = 0.75
 
 # ---- unsent answers (large ones are queued; after their deadline: BUSY) --------------------------------
@@ -156,21 +161,21 @@ WAIT_SHARE: Final = 0.75
 # A response is sent when it has reached this size. Together with the largest scan page it stays below the 4
 # MiB that gRPC clients accept by default.
 RESPONSE_BYTES: Final = MIB
-# The same while several namespaces are active, so that encoding one does not hold up the others.
+# The response size while several namespaces are active, so that encoding for one does not delay the others.
 SHARED_RESPONSE_BYTES: Final = 128 * KIB
-# A response up to this size is sent without waiting for room. This is the smallest window of an HTTP/2
-# stream, so it leaves immediately, even to a client that does not read.
+# A response up to this size is sent without waiting for capacity. This is the smallest window of an HTTP/2
+# stream, so the response leaves immediately, even to a client that does not read.
 RESPONSE_FREE_BYTES: Final = 64 * KIB
-# The same for a unary call. It is smaller, because a connection has thousands of them at a time.
+# The corresponding size for a unary call is smaller, because a connection can have thousands at a time.
 UNARY_FREE_BYTES: Final = 8 * KIB
 # Encoded responses of all streams that their connections have not taken yet. Clients that have stopped
 # reading may hold the same amount again.
 # A stream sends one response at a time, so this is enough for 64 large readers.
 NODE_UNSENT_BYTES_MAX: Final = 64 * MIB
-# Values that outstanding writes will return. They are produced when the write is applied, whether or not the
-# client reads. Beyond it: BUSY, and the write is not proposed.
+# The total size of the values that outstanding writes will return. They are produced when the write is
+# applied, whether or not the client reads. A further write gets BUSY and is not proposed.
 NODE_WRITES_ANSWER_BYTES_MAX: Final = 64 * MIB
-# The answer of one transaction: a message without the fields around 128 values. Beyond it: INVALID.
+# A transaction's result must fit into a message with the fields around 128 values. A larger one is INVALID.
 ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 64 * KIB
 
 # ---- entries (the leader splits what is larger) ------------------------------------------------------
@@ -179,12 +184,13 @@ ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 64 * KIB
 ENTRY_KEYS_MAX: Final = 1000
 # A single larger operation is allowed too.
 ENTRY_BYTES_MAX: Final = MIB
-# Deleting more keys of a range needs `paged`. Without it: TOO_MANY_KEYS.
+# Deleting more keys of a range requires `paged`, and otherwise fails with TOO_MANY_KEYS.
 DELETE_KEYS_MAX: Final = ENTRY_KEYS_MAX
-# Keys that a range delete may examine. In a hashed namespace the keys to delete are mixed with others. Beyond
-# it the next page continues; without `paged`: TOO_MANY_KEYS.
+# Keys that a range delete may examine. In a hashed namespace the keys to delete are mixed with others. At the
+# limit, a `paged` delete continues on the next page, and any other fails with TOO_MANY_KEYS.
 DELETE_VISITS_MAX: Final = 4 * ENTRY_KEYS_MAX
-# Ranges of a mirror's shard that differ in their last page. Beyond it, pages must join some: TOO_MANY_KEYS.
+# Ranges of a mirror's shard that differ in their last page. At the limit, a page must join some ranges or it
+# fails with TOO_MANY_KEYS.
 MIRROR_RANGES_MAX: Final = 16 * KIB
 EXPIRE_KEYS_MAX: Final = ENTRY_KEYS_MAX
 EVICT_KEYS_MAX: Final = ENTRY_KEYS_MAX
@@ -194,7 +200,7 @@ EVICT_VISITS_MAX: Final = 4 * ENTRY_KEYS_MAX
 # While eviction is behind, a state may exceed its budget by this fraction (1/n). Beyond it writes that
 # enlarge the state are refused BUSY.
 BUDGET_OVERSHOOT: Final = 8
-# The same for its slice of a namespace's limit.
+# The corresponding fraction for a shard's slice of its namespace's limit.
 SLICE_OVERSHOOT: Final = 16
 # Samples of reads are proposed only above this percentage of the budget. Below it nothing is evicted.
 TOUCH_BUDGET_PERCENT: Final = 80
@@ -202,44 +208,49 @@ TOUCH_INTERVAL_MS: Final = 100
 
 # ---- exactly once (BUSY when the table is full) ------------------------------------------------------
 
-# How far ahead a write's not_after may be. Records are kept until then, so this bounds the table. Beyond it:
-# INVALID.
+# How far ahead a write's not_after may be. A later one is INVALID. Records are kept until then, so this
+# bounds the table.
 NOT_AFTER_AHEAD_MS_MAX: Final = 10 * 60 * 1000
 REPEAT_TABLE_BYTES_MAX: Final = 64 * MIB
-# Values kept for retried writes, of an operation and of a session. Beyond it a retry gets
+# The size of the values kept for retried writes, per operation and per session. Above it, a retry gets
 # PREVIOUS_NOT_KEPT.
 REPEAT_VALUE_BYTES_MAX: Final = KIB
 REPEAT_SESSION_VALUE_BYTES_MAX: Final = MIB
-# The counted size of a record and of a session: about their memory.
+# The sizes charged for a record and for a session, which approximate their memory.
 REPEAT_RECORD_BYTES: Final = 192
 REPEAT_SESSION_BYTES: Final = 512
 # Idempotency keys. A retry may be sent for 60 s, be under way for 30 s, and then be served for 15 s.
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
 IDEMPOTENCY_ATTEMPT_MS_MAX: Final = 15_000
 IDEMPOTENCY_RECORD_MS: Final = 60_000 + 30_000 + IDEMPOTENCY_ATTEMPT_MS_MAX
-# Of those 30 s, for a pause of the node. A connection that the network interrupts ends within the rest.
+# The part of those 30 s that allows for a pause of the node. A connection that the network interrupts is
+# closed within the rest.
 IDEMPOTENCY_PAUSE_S: Final = 10.0
 # More time between two entries may be a jump of the clocks, and does not age these records.
 IDEMPOTENCY_STEP_MS_MAX: Final = 3000
-# Such writes are BUSY from this size of the table on, so that the others have room.
+# Writes with an idempotency key get BUSY once the table is this large, which leaves space for other writes.
 IDEMPOTENCY_TABLE_BYTES_MAX: Final = REPEAT_TABLE_BYTES_MAX // 2
 
 # ---- state -------------------------------------------------------------------------------------------
 
 # Added to the size of each key and value: about the memory of its slot and headers.
 KEY_OVERHEAD_BYTES: Final = 64
-# Of the deleted devices that a shard remembers, counted like keys. Beyond it the oldest are forgotten.
+# The total size of a shard's tombstones of deleted devices, counted like keys. Above it, the oldest are
+# dropped.
 TOMBSTONES_BYTES_MAX: Final = 8 * MIB
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB
 BUDGET_BYTES_MAX: Final = MIB * MIB
 CONSUMERS_MAX: Final = 16
-"""Of the changes of one namespace. Write-behind needs one for each table."""
+"""The maximum number of change consumers per namespace. Write-behind needs one per table."""
 QUEUE_BYTES_DEFAULT: Final = 64 * MIB
-"""Of one consumer in one shard."""
+"""The default size limit of one consumer's queue in one shard."""
 PAGE_CHANGES_MAX: Final = 4000
-"""Taking and confirming a page costs the nodes as much as 100 batched writes, however small it is."""
+"""The maximum number of changes in a page.
+
+Fetching and confirming a page costs the nodes as much as 100 batched writes, however small the page is.
+"""
 REFUSAL_REASON_BYTES_MAX: Final = 200
-"""Of a change that a consumer sets aside."""
+"""The maximum length of the reason that a consumer gives for setting a change aside."""
 HISTORY_EVENTS_MAX: Final = 1_000_000
 HISTORY_EVENTS_DEFAULT: Final = HISTORY_EVENTS_MAX
 HISTORY_BYTES_DEFAULT: Final = 32 * MIB
@@ -250,7 +261,7 @@ EVENT_OVERHEAD_BYTES: Final = 128
 HISTORY_TRIM_MAX: Final = 4 * ENTRY_KEYS_MAX
 # Inherited events that an entry filters after a split. Takes about 0.5 ms.
 SIFTED_AN_ENTRY: Final = 2048
-# A single large value may exceed it.
+# A chunk with a single large value may exceed this size.
 CHUNK_BYTES_MAX: Final = 256 * KIB
 
 # ---- a node's memory (quotas/memory.py) --------------------------------------------------------------
@@ -258,15 +269,16 @@ CHUNK_BYTES_MAX: Final = 256 * KIB
 # The memory that a key and a deadline take in release 0.5.0, besides what counts against the budget.
 KEY_MEMORY_BYTES: Final = 112
 DEADLINE_MEMORY_BYTES: Final = 80
-# Of a node's memory for keys: what namespaces that never evict may fill. Beyond it: OUT_OF_SPACE. The rest
-# keeps the caches working.
+# The share of a node's key memory that non-evicting namespaces may fill before they get OUT_OF_SPACE. The
+# rest keeps the caches working.
 KEPT_SHARE: Final = 7 / 8
 # No setting may be lower, and other processes cannot press a node's limit below it.
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
-# With less free memory the limits on streaming calls and watchers fall in proportion. So each call leaves
-# about 20 KB free, for a small response to all of them at the same moment.
+# With less free memory than this, the limits on streaming calls and watchers fall in proportion. That leaves
+# about 20 KB free per call, enough to send a small response to all of them at once.
 ROOM_FOR_STREAMS_BYTES: Final = 640 * MIB
-# The same for the limits on the bytes of requests and responses, which always keep a share.
+# Likewise, the byte limits on requests and responses fall below this much free memory, down to a minimum
+# share.
 ROOM_FOR_BUFFERS_BYTES: Final = 1024 * MIB
 LEAST_BUFFERS_SHARE: Final = 0.2
 
@@ -285,16 +297,18 @@ LINEAGE_GROUPS_MAX: Final = 16
 
 WATCHERS_PER_NODE_MAX: Final = 100_000
 WATCHES_PER_STREAM_MAX: Final = 10_000
-# The point of a prefix watch: enough for 2,000 shards that begin at the longest keys. Beyond it: INVALID.
+# The size of a prefix watch's point, enough for 2,000 shards that begin at the longest keys. A larger point
+# is INVALID.
 PREFIX_POINT_BYTES_MAX: Final = 2 * MIB
 # Bytes that may be queued for a slow watcher. Beyond it the watch is cancelled BUSY, with its resume point.
 WATCHER_QUEUE_BYTES_MAX: Final = 4 * MIB
-# What may wait for a call of WatchPrefix whose client still reads: as much as a shard's history has. Beyond
-# it the call ends UNAVAILABLE.
+# Bytes that may be queued for a WatchPrefix call whose client is still reading, which is the size of a
+# shard's history. Above it, the call ends with UNAVAILABLE.
 PREFIX_QUEUE_BYTES_MAX: Final = HISTORY_BYTES_DEFAULT
-# The events that wait for all watchers of a node; shared ones count once. Beyond it the slowest are ended.
+# The total size of the events queued for a node's watchers, counting shared events once. Above it, the
+# slowest watches are cancelled.
 NODE_WATCH_BYTES_MAX: Final = 192 * MIB
-# The pieces of these events that have been passed to connections. Beyond it calls wait for their turn.
+# The total size of the event chunks already passed to connections. Above it, calls wait for their turn.
 NODE_WATCH_PIECES_BYTES: Final = 32 * MIB
 # The intended size of a batch of a replay or snapshot. It occupies the event loop for a few ms.
 WATCH_BATCH_BYTES: Final = 256 * KIB

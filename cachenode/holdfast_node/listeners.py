@@ -1,4 +1,4 @@
-"""Callbacks that want to hear of a change."""
+"""An ordered set of callbacks to notify of a change."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 
 class Listeners:
-    """Calls them in the order in which they were added. A set's order would differ from run to run."""
+    """Callbacks that run in insertion order, because a set's order would vary between runs."""
 
     def __init__(self) -> None:
         self._listeners: dict[Callable[[], None], None] = {}

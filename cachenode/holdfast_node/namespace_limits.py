@@ -1,7 +1,7 @@
 """The limits that an operator sets for a namespace, and their protobuf form.
 
-Invariant: a namespace without limits has no message for them, so its bytes are those of earlier releases.
-How a limit is divided among shards or nodes: placement/policies/shares.py.
+A namespace without limits has no limits message, so it encodes to the same bytes as in earlier releases.
+placement/policies/shares.py divides a limit among shards or nodes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from holdfast.v1.types_pb2 import NamespaceLimits
 
 
 class Limits(NamedTuple):
-    """What a namespace may use in the whole cluster; see NamespaceLimits in types.proto. 0: no limit."""
+    """A namespace's cluster-wide limits, where 0 means unlimited. See NamespaceLimits in types.proto."""
 
     bytes: int = 0
     keys: int = 0
@@ -23,7 +23,7 @@ class Limits(NamedTuple):
 
 
 LimitChanges = Mapping[str, int]
-"""By the name of a limit. 0 removes it."""
+"""New values by limit name, where 0 removes the limit."""
 
 NO_LIMITS: Final = Limits()
 LIMITS_MIN: Final = Limits(bytes=1024, keys=1, operations_per_s=1, bytes_per_s=1024, watches=1)
@@ -31,13 +31,13 @@ LIMIT_MAX: Final = 1 << 60
 
 
 def limits_message(limits: Limits) -> NamespaceLimits | None:
-    """The limits that are set; None: there is none."""
+    """Converts the limits to their protobuf form, or returns None if none is set."""
     present = {name: value for name, value in limits._asdict().items() if value}
     return NamespaceLimits(**present) if present else None
 
 
 def present_limits(message: NamespaceLimits) -> dict[str, int]:
-    """The fields that a message has, also those that are 0."""
+    """Returns the fields that are present in the message, including those set to 0."""
     return {field.name: value for field, value in message.ListFields()}
 
 

@@ -37,12 +37,15 @@ class RaftGroup(Protocol):
     def leader_changes(self) -> int: ...
     @property
     def is_leader(self) -> bool:
-        """This replica leads and has applied all entries of earlier terms."""
+        """Whether this replica leads and has applied all entries of earlier terms."""
         ...
 
     @property
     def asleep(self) -> object:
-        """Not None while the group sleeps: its log is replicated and applied, and no caller waits for it."""
+        """A marker that is not None while the group sleeps.
+
+        A group sleeps when its log is replicated and applied, and no caller is waiting for it.
+        """
         ...
 
     @property
@@ -51,7 +54,7 @@ class RaftGroup(Protocol):
     def commit_index(self) -> int: ...
     @property
     def stopped(self) -> str:
-        """Why the replica has stopped for good; '' while it runs."""
+        """Why the replica has stopped for good, or '' while it runs."""
         ...
 
     def fail(self, defect: Exception) -> None:
@@ -61,19 +64,25 @@ class RaftGroup(Protocol):
     def status(self) -> GroupStatus: ...
     def want_lease(self, *, is_wanted: bool) -> None: ...
     def has_lease(self) -> bool:
-        """A linearizable read that has arrived may take the state now, without a barrier."""
+        """Returns whether a linearizable read that has arrived may be served now, without a barrier."""
         ...
 
     def want_commits(self, for_s: float) -> None:
-        """For this time, somebody waits for this replica's state. Afterwards it may be a heartbeat behind."""
+        """Asks to learn of commits promptly for `for_s` seconds, because somebody is waiting for them.
+
+        Afterwards this replica may be a heartbeat behind.
+        """
         ...
 
     def can_propose(self) -> bool:
-        """A proposal would be accepted now. If only the window is full, a turn follows when it is not."""
+        """Returns whether a proposal would be accepted now.
+
+        If only a full window prevents it, the group gets a turn once the window has space.
+        """
         ...
 
     def refusal_of_growth(self) -> RaftError | None:
-        """Why this node's disk takes only entries that add nothing to the state. None: it takes all."""
+        """Returns an error if the disk accepts only entries that do not grow the state, or else None."""
         ...
 
     def propose(
@@ -96,34 +105,34 @@ class RaftGroup(Protocol):
         ...
 
     def join_round(self, waiter: Waiter) -> None:
-        """As `barrier`, but it leaves a sleeping group asleep, and does not wait for the index."""
+        """Joins a read round like `barrier`, but without waking the group or waiting for the index."""
         ...
 
     @property
     def read_rounds(self) -> int: ...
     def wait_applied(self, index: int, deadline: float, done: Callable[[RaftError | None], None]) -> None: ...
     def refuses_entries(self) -> bool:
-        """It is a follower whose disk is of no use."""
+        """Returns whether this replica is a follower whose disk is unusable."""
         ...
 
     def keeps_up(self) -> bool:
-        """Its state is proven to be younger than the longest election timeout."""
+        """Returns whether the state is proven to be younger than the longest election timeout."""
         ...
 
     def has_quorum(self) -> bool:
-        """A majority has confirmed the leader within the longest election timeout."""
+        """Returns whether a majority has confirmed the leader within the longest election timeout."""
         ...
 
     def staleness_ms(self) -> int | None:
-        """Proven upper bound of the applied state's age; None: not known."""
+        """Returns a proven upper bound on the age of the applied state, or None if unknown."""
         ...
 
     def age_ms(self) -> int | None:
-        """As `staleness_ms`; without a proof an estimate, which over a restart uses the wall clock."""
+        """Returns `staleness_ms`, or else an estimate, which relies on the wall clock across a restart."""
         ...
 
     def is_recovering(self) -> bool:
-        """The state may lack entries that this replica had applied before its process restarted."""
+        """Returns whether the state may lack entries that this replica had applied before a restart."""
         ...
 
     def send_payload(self, node: int, data: bytes) -> bool:
@@ -149,7 +158,7 @@ class Driver(Protocol):
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...
     def call_later(self, delay: float, act: Callable[[], None]) -> None: ...
     def believed_offsets_ms(self) -> dict[int, float]:
-        """The wall clocks of this node and of the connected ones, each minus `Clock.elapsed`."""
+        """Returns the wall clock of this node and of each connected node, minus `Clock.elapsed`."""
         ...
 
 
@@ -161,7 +170,7 @@ class StateBuilder(Protocol):
 
 
 class BuilderAdapter:
-    """A holdfast_raft.state_machine.Builder around a state's own (`inner`). Only the error differs."""
+    """Adapts a state's own builder to holdfast_raft.state_machine.Builder by converting its errors."""
 
     def __init__(self, inner: StateBuilder) -> None:
         self.inner: Any = inner

@@ -18,15 +18,15 @@ from typing import Final, TypeVar
 from holdfast._shared import system
 
 SLICE_S: Final = 0.0005
-"""A slice ends with the step that completes this much work."""
+"""The target duration of a slice, which ends with the step that reaches it."""
 PAUSE_S: Final = 0.001
 CATCH_UP_SHARE: Final = 0.25
-"""A late slice may last for this share of its delay."""
+"""The share of its delay for which a late slice may run."""
 T = TypeVar("T")
 
 
 class Slices:
-    """Decides when work pauses, and for how long. Short works that follow each other share a slice.
+    """Decides when work pauses, and for how long. Consecutive short jobs share a slice.
 
     Attributes:
         worked_s: the seconds that all slices have taken together.
@@ -35,17 +35,20 @@ class Slices:
     def __init__(
         self, monotonic: Callable[[], float], *, slice_s: float = SLICE_S, rest_factor: float = 0
     ) -> None:
-        """rest_factor: a pause is at least this many times as long as the slice before it."""
+        """Creates the pacer. A pause lasts at least `rest_factor` times as long as the slice before it."""
         self.worked_s = 0.0
         self._monotonic = monotonic
         self._slice_s = slice_s
         self._rest_factor = rest_factor
         self._allowed_s = slice_s
-        self._used_s = 0.0  # of the present slice
+        self._used_s = 0.0  # time spent in the current slice
         self._due_at = 0.0  # the end of the last pause
 
     def work(self, steps: Iterator[object]) -> float | None:
-        """Takes steps until the slice is used up. Returns the pause before `resume`. None: all are taken."""
+        """Runs steps until the slice is used up.
+
+        Returns the pause to take before `resume`, or None if all steps are done.
+        """
         began = self._monotonic()
         ends_at = began + self._allowed_s - self._used_s
         is_used_up = any(self._monotonic() >= ends_at for _ in steps)
@@ -65,7 +68,7 @@ class Slices:
         self._used_s = 0.0
 
     async def collect(self, items: Iterable[T]) -> list[T]:
-        """Returns all items. Making one is a step."""
+        """Collects the items into a list in slices, where producing one item is a step."""
         collected: list[T] = []
         steps = map(collected.append, items)
         while (pause_s := self.work(steps)) is not None:
@@ -75,7 +78,7 @@ class Slices:
 
 
 async def collect_in_slices(items: Iterable[T]) -> list[T]:
-    """Returns all items. Other tasks and callbacks may run between any two of them."""
+    """Collects the items into a list, letting other tasks and callbacks run between them."""
     return await Slices(system.monotonic).collect(items)
 
 
@@ -85,7 +88,10 @@ def run_in_slices(
     call_later: Callable[[float, Callable[[], None]], None],
     done: Callable[[float], None] = lambda _seconds: None,
 ) -> None:
-    """Runs the first slice now. done: is given the seconds that all slices took together."""
+    """Runs the steps in slices, the first one now and the rest by timer.
+
+    At the end, `done` receives the seconds that all slices took together.
+    """
     _run_slice(Slices(monotonic), steps, call_later, done)
 
 

@@ -1,10 +1,12 @@
-"""The methods of holdfast.v1.Backup that the placement leader answers: catalog and steps of a restore.
+"""The catalog and restore methods of holdfast.v1.Backup, served by the placement leader.
 
-A restore is a row of the access table, so every node obeys it, also after a restart. Invariants:
-- A namespace is replaced only after all nodes have stored that it is closed.
-- It is replaced only if it has no key, unless a restore has put them there.
-- It is marked as staged before it is replaced, and opens only with EndRestore.
-- A second copy of a request changes nothing, however late it comes within its restore.
+A restore is recorded as a row of the access table, so every node obeys it, even after a restart.
+
+Invariants:
+- A namespace is replaced only after all nodes have durably recorded that it is closed.
+- A namespace is replaced only if it is empty, or if its keys came from a restore.
+- A namespace is marked as staged before it is replaced, and only EndRestore reopens it.
+- A duplicate request changes nothing, however late it arrives during its restore.
 """
 
 from __future__ import annotations
@@ -47,12 +49,12 @@ ALL_NODES_S = 3.0
 POLL_S = 0.05
 ENTRY_BYTES = 256 << 10
 ROW_BYTES_MAX = 256 << 10
-"""Twice the largest role. A larger row of a backup is not parsed."""
+"""The size limit for an access row in a backup, which is twice the size of the largest role."""
 _SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
 
 
 def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
-    """The restore that is under way. Raises HoldfastError unless it has this id."""
+    """Returns the restore in progress, or raises HoldfastError if none has this id."""
     restore: pb.Restore | None = table.get(RESTORE)
     if restore is None or not restore_id or restore.id != restore_id:
         raise error(
@@ -62,7 +64,11 @@ def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
 
 
 async def formed_for(call: Call, context: NodeContext) -> None:
-    """As `NodeContext.formed`, but the local administrator can save a node that has lost its permissions."""
+    """Waits until the cluster has formed, unless the caller is the local administrator.
+
+    The exception applies once the node knows its incarnation. It lets the administrator back up a node that
+    has lost its permissions.
+    """
     if not (context.incarnation and call.caller.name == LOCAL):
         await context.formed()
 
@@ -83,8 +89,6 @@ def _check_readable(rows: Rows) -> None:
 
 
 class CatalogCalls:
-    """Handlers of these methods."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -92,14 +96,17 @@ class CatalogCalls:
         writer: AccessWriter,
         count: Callable[[int, Shard, Call], Awaitable[int]],
     ) -> None:
-        """count: gives the number of keys in a closed shard, for the restore with this id."""
+        """Creates the handlers.
+
+        `count` returns the number of keys in a closed shard, given the id of the restore.
+        """
         self._count = count
         self._context = context
         self._core = core
         self._writer = writer
 
     def handlers(self) -> dict[str, Handler]:
-        """The handlers by method name."""
+        """Returns the handlers by method name."""
         acts: dict[str, Act] = {
             "BeginRestore": self._begin, "StageNamespace": self._stage, "EndRestore": self._end,
         }  # fmt: skip
@@ -124,7 +131,7 @@ class CatalogCalls:
         return pb.GetCatalogResponse(
             catalog=catalog,
             map=map_message(shards),
-            first_groups=[shard.group for shard in shards.shards],  # any of them may be
+            first_groups=[shard.group for shard in shards.shards],  # any could be a first group
             restore=table.get(RESTORE),
             access_version=table.version,
         )
@@ -216,7 +223,8 @@ class CatalogCalls:
         for shard in leading.controller.map().shards:
             if shard.namespace != name:
                 continue
-            # Running workers have keys in the namespace of jobs. There the count itself refuses a job.
+            # Running workers keep keys in the jobs namespace, so there the count itself fails if a job
+            # exists.
             if await self._count(restore.id, shard, leading.call) and name != JOBS_NAMESPACE:
                 raise not_empty(name)
 
@@ -240,7 +248,7 @@ class CatalogCalls:
         return pb.EndRestoreResponse()
 
     async def _old_shards_removed(self, leading: Leading, restore: pb.Restore) -> None:
-        """Waits until no node can serve the shards that were replaced. Raises BUSY."""
+        """Waits until no node can serve the replaced shards, and raises BUSY on timeout."""
         state, deadline = leading.state, self._context.now() + ALL_NODES_S
         while True:
             planned = {part.group for plan in state.plans.values() for part in plan.sources}
@@ -270,9 +278,9 @@ class CatalogCalls:
     async def _restore_settings(
         self, leading: Leading, request: pb.EndRestoreRequest, restore: pb.Restore
     ) -> Rows:
-        """Commits the users, and returns the last rows, which belong in the entry that ends the restore.
+        """Commits the backup's users, and returns the rows left for the entry that ends the restore.
 
-        A cluster that has served keeps the settings of its planner and namespaces.
+        A cluster that has already served clients keeps its planner and namespace settings.
         """
         catalog, is_new = request.catalog, restore.whole_cluster
         kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
@@ -294,7 +302,7 @@ class CatalogCalls:
             paused = convert.policies(catalog.planning.paused, "catalog.planning")
             command = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
             await self._writer.leader.propose(leading, command, dry_run=False)
-        # After an interruption admin can still retry it, and no user has come before a revocation.
+        # This order lets `admin` retry after an interruption, and commits revocations before any user.
         last = {key: change.rows.pop(key) for key in t.FIRST_RIGHTS if key in change.rows}
         rows, size = {}, 0
         for key, row in sorted(change.rows.items()):

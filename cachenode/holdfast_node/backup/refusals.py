@@ -1,4 +1,7 @@
-"""A refusal that the command gives too: it looks before it closes a namespace, and in a dry run."""
+"""An error that the node shares with the restore command.
+
+The command makes the same check before it closes a namespace, and in a dry run.
+"""
 
 from __future__ import annotations
 

@@ -45,8 +45,6 @@ COUNT_S = 3.0
 
 
 class BackupService:
-    """Handlers of Backup."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -63,7 +61,7 @@ class BackupService:
         self._readers = asyncio.Semaphore(READERS_MAX)
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the gRPC methods of the Backup service."""
         own: dict[str, Handler] = {
             "ReadShard": self._read_shard,
             "RecordBackup": self._record,
@@ -127,7 +125,7 @@ class BackupService:
         for places, records in image.records():
             if not call.caller.is_local:
                 await self._context.gate.settled()
-            authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
+            authorize(call.caller, "Backup/ReadShard", request)  # access may have been revoked
             response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
             await asyncio.sleep(
                 0 if self._is_pressed(image, HIGH_SHARE) else rest * (system.thread_cpu() - began)
@@ -137,7 +135,7 @@ class BackupService:
             began = system.thread_cpu()
 
     def _is_pressed(self, image: Image, used_share: float) -> bool:
-        """Whether the node uses more than this share of its memory, and the image pins much of it."""
+        """Returns whether memory use exceeds `used_share` and the image pins a large part of it."""
         memory = self._core.agent.memory
         is_high = memory.used_bytes > used_share * memory.limit_bytes
         return is_high and image.pinned_bytes > memory.limit_bytes * PINNED_SHARE
@@ -152,7 +150,7 @@ class BackupService:
         return pb.RecordBackupResponse()
 
     async def _count(self, restore_id: int, entry: MapEntry, call: Call) -> int:
-        """Sends an entry without keys through the shard's log, so that no earlier write is missed."""
+        """Counts a shard's keys through an empty log entry, so that no earlier write is missed."""
         request = pb.WriteRecordsRequest(id=restore_id, group=entry.group)
 
         async def send(address: str, left_s: float) -> Any:
@@ -164,7 +162,7 @@ class BackupService:
         timeout_s = max(COUNT_S, call.deadline - self._context.now())
         try:
             return int((await call_any(addresses, send, Policy(), timeout_s)).keys)
-        except HoldfastError as problem:  # its NOT_LEADER would pass for that of the placement group
+        except HoldfastError as problem:  # NOT_LEADER would seem to come from the placement group
             if problem.reason is Reason.CONDITION_FAILED:
                 raise
             message = f"cannot tell whether namespace {entry.namespace} is empty: {problem.message}"
@@ -201,7 +199,7 @@ class BackupService:
         if not shard.is_leader:
             leader = self._context.address_of(shard.leader or 0)
             raise error(Reason.NOT_LEADER, f"this node does not lead shard {entry.group}", leader=leader)
-        # With another budget the shard could evict the keys. Writes in the queue would not be counted.
+        # With an outdated budget the shard could evict the keys, and queued writes would not be counted.
         bound = shard.memory_bound
         has_policy = self._core.epoch >= request.epoch and shard.has_wanted_policy()
         if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:

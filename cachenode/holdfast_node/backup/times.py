@@ -16,7 +16,12 @@ log = logging.getLogger(__name__)
 
 
 class BackupTimes:
-    """Unix times by the local clock; 0: never. whole: of all namespaces. partial: of only some."""
+    """The end times of the latest backups, in Unix seconds by the local clock, or 0 if none.
+
+    Attributes:
+        whole: The time of the latest backup of all namespaces.
+        partial: The time of the latest backup of only some namespaces.
+    """
 
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
@@ -25,7 +30,7 @@ class BackupTimes:
             self.whole, self.partial = map(int, (directory.hints.read(BACKUP_TIMES) or b"").split())
 
     def record(self, now_s: int, *, is_partial: bool) -> None:
-        """Notes a backup that has finished now."""
+        """Records that a backup has just finished."""
         self.whole, self.partial = (self.whole, now_s) if is_partial else (now_s, self.partial)
         try:
             self._directory.hints.write(BACKUP_TIMES, b"%d %d\n" % (self.whole, self.partial))

@@ -1,12 +1,12 @@
-"""The configuration of a node, read from a TOML file, HOLDFAST_* variables and flags, in this order.
+"""A node's configuration, read from a TOML file, HOLDFAST_* variables and flags, in that order.
 
-An unknown key is an error that suggests the most similar key, so a typo never selects a default. A reading
-reports all problems that it finds, each with its line.
+An unknown key is an error that suggests the most similar key, so a typo never selects a default. All errors
+are reported at once, each with its line number.
 
-- settings.py: all keys with their types, defaults and limits.
-- sources.py: `load`, from file (toml_mistakes.py), environment and flags.
-- node_config.py: `from_mapping`, the validation (names.py, values.py, addresses.py).
-- first_map.py: the shards of a new cluster.
+- settings.py lists all keys with their types, defaults and limits.
+- sources.py has `load`, which reads the file (see toml_mistakes.py), the environment and the flags.
+- node_config.py has `from_mapping`, which validates them with names.py, values.py and addresses.py.
+- first_map.py lays out the shards of a new cluster.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ _NAME = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 
 
 def split_address(key: str, address: str) -> tuple[str, int]:
-    """Host and port of "HOST:PORT" or "[V6]:PORT". Raises ConfigError naming `key`."""
+    """Splits "HOST:PORT" or "[V6]:PORT" into host and port, or raises ConfigError for `key`."""
     if "@" in address:
         raise ConfigError(key, "contains a user or a password: write only HOST:PORT")
     if "://" in address:
@@ -33,7 +33,7 @@ def split_address(key: str, address: str) -> tuple[str, int]:
 
 
 def check_grpc_address(key: str, address: str) -> None:
-    """Raises ConfigError unless this is HOST:PORT and leaves room for the peer port (port + 10000)."""
+    """Checks that the address is HOST:PORT, and that its peer port (port + 10000) is valid."""
     _, port = split_address(key, address)
     if port > GRPC_PORT_MAX:
         raise ConfigError(
@@ -44,7 +44,7 @@ def check_grpc_address(key: str, address: str) -> None:
 
 
 def check_reachable(key: str, address: str) -> None:
-    """Raises ConfigError unless this is a gRPC address that others can connect to."""
+    """Checks that other machines could connect to a gRPC address, and raises ConfigError if not."""
     check_grpc_address(key, address)
     if is_wildcard(address):
         raise ConfigError(
@@ -55,24 +55,24 @@ def check_reachable(key: str, address: str) -> None:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this machine can reach a validated address."""
+    """Returns whether only this machine can reach a validated address."""
     host, _ = split_address("", address)
     return host == "localhost" or ((ip := _ip(host)) is not None and ip.is_loopback)
 
 
 def is_wildcard(address: str) -> bool:
-    """Whether a validated address means all interfaces."""
+    """Returns whether a validated address stands for all interfaces."""
     ip = _ip(split_address("", address)[0])
     return ip is not None and ip.is_unspecified
 
 
 def local_address(address: str) -> str:
-    """Where a process reaches its own listen address."""
+    """Returns the address at which a process can connect to its own listen address."""
     return f"127.0.0.1:{address.rpartition(':')[2]}" if is_wildcard(address) else address
 
 
 def default_http_address(address: str) -> str:
-    """The HTTP address that belongs to a gRPC address. Raises ConfigError."""
+    """Derives the HTTP address from a gRPC address, or raises ConfigError if that is invalid."""
     _, port = split_address("address", address)
     return f"{address.rpartition(':')[0]}:{port + HTTP_PORT_ABOVE}"
 

@@ -18,7 +18,7 @@ FIRST_SHARD_GROUP = 2
 
 
 def first_map(config: Config) -> ShardMap:
-    """The initial shard map: the configured namespaces, cut at their splits.
+    """Builds the initial shard map by cutting the configured namespaces at their split keys.
 
     The nodes rotate from shard to shard. The first replica of a shard campaigns first, so leaders are spread
     over the nodes.
@@ -37,15 +37,16 @@ def first_map(config: Config) -> ShardMap:
 
 
 def placement_nodes(config: Config) -> tuple[int, ...]:
-    """The nodes of the initial placement group: those of the first shard."""
+    """Returns the nodes of the initial placement group, which also hold the first shard."""
     return next(iter(_rotation(config)), ())
 
 
 def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
-    """For a new cluster: the addresses of its nodes by id, if their hosts must decide the first map.
+    """Returns a new cluster's addresses in id order, if the first map must take hosts into account.
 
-    Empty: the order of the ids gives no host a majority, or the cluster must admit earlier releases, which
-    know only that order. The data directory keeps the result, because a node may change its address later.
+    The result is empty if placing replicas in id order gives no host a majority, or if the cluster must admit
+    earlier releases, which know only that order. The data directory stores the result, because a node may
+    change its address later.
     """
     addresses = dict(sorted((entry.id, entry.address) for entry in config.nodes))
     hosts = HostRule(addresses, addresses)
@@ -54,9 +55,9 @@ def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
 
 
 def _rotation(config: Config) -> list[tuple[int, ...]]:
-    """For each node, the replicas of a shard that it leads."""
+    """Returns, for each node, the replicas of a shard that the node leads."""
     nodes = sorted(entry.id for entry in config.nodes)
-    if len(config.spread_over) != len(nodes):  # none, or those of another list: then the start is refused
+    if len(config.spread_over) != len(nodes):  # unset, or from another node list, which fails the start
         return [tuple(order[:REPLICAS_PER_SHARD]) for order in _turns(nodes)]
     hosts = HostRule(dict(zip(nodes, config.spread_over, strict=True)), nodes)
     return [tuple(hosts.trimmed(order, REPLICAS_PER_SHARD)) for order in _turns(_alternating(hosts, nodes))]
@@ -67,7 +68,7 @@ def _turns(nodes: list[int]) -> list[list[int]]:
 
 
 def _alternating(hosts: HostRule, nodes: list[int]) -> list[int]:
-    """The first node of each host, then the second of each, and so on."""
+    """Interleaves the nodes: the first node of each host, then the second of each, and so on."""
     seen: Counter[str] = Counter()
     ranks = {}
     for node in nodes:

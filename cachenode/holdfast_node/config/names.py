@@ -1,4 +1,4 @@
-"""Recognises the names of a configuration, and says for an unknown one which name was probably meant."""
+"""Recognises setting names, and suggests the intended name for an unknown one."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ _HEADINGS = {**{name: f"[{name}]" for name in TABLES}, **{name: f"[[{name}]]" fo
 
 
 def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
-    """The most similar known name; case, - and _ do not count."""
+    """Returns the most similar known name or None, ignoring case and treating - as _."""
     plain = {_plain(other): other for other in known}
     found = difflib.get_close_matches(_plain(name), plain, 1, similarity)
     return plain[found[0]] if found else None
 
 
 def is_table(value: Any) -> bool:
-    """Whether a value was written as [name] or [[name]]."""
+    """Returns whether a value was written as [name] or [[name]]."""
     return isinstance(value, Mapping) or (
         isinstance(value, list) and bool(value) and all(isinstance(row, Mapping) for row in value)
     )
 
 
 def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> ConfigError:
-    """The error for a key that a table does not have. where: the table's prefix, such as "raft."."""
+    """Builds the error for an unknown key in the table with the prefix `where`, such as "raft."."""
     key = f"{where}{name}"
     if is_table(value):
         table = nearest(name, _HEADINGS)
@@ -44,13 +44,16 @@ def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> Co
 
 
 def unknown_variable(name: str) -> ConfigError | None:
-    """The error for a HOLDFAST_* variable that resembles a known one. Others belong to somebody else."""
+    """Returns an error if an unknown HOLDFAST_* variable resembles a known one.
+
+    Other variables are assumed to belong to another program.
+    """
     found = nearest(name, BY_VARIABLE, 0.9)
     return ConfigError(name, f"no such environment variable; did you mean {found!r}?") if found else None
 
 
 def _heading_with(name: str) -> str | None:
-    """Where a setting of this name belongs, if that is a single place."""
+    """Returns a hint that says where the setting belongs, or None if there is no single place."""
     if name in settings_of(""):
         return f"{name} belongs at the top of the file, above the first [table]"
     tables = [table for table in (*TABLES, *LISTS) if name in _fields(table)]

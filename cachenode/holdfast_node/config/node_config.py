@@ -38,7 +38,7 @@ SHARDS_MAX = 1024
 BASE64_PREFIX = "base64:"
 
 _FIRST = {"namespaces": [{"name": DEFAULT_NAMESPACE, "eviction": "adaptive"}]}
-"""What a cluster with `seeds` starts with."""
+"""The initial namespaces of a cluster that is configured with `seeds`."""
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 
 
@@ -68,7 +68,7 @@ class NamespaceConfig:
 
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
-    """The table [tls]."""
+    """The settings of the [tls] table."""
 
     cert_file: str
     key_file: str
@@ -82,7 +82,11 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True)
 class AuditConfig:
-    """The table [audit]. always: administrative calls are recorded even while access control is off."""
+    """The settings of the [audit] table.
+
+    Attributes:
+        always: Whether administrative calls are recorded even while access control is off.
+    """
 
     file: Path
     always: bool
@@ -98,17 +102,17 @@ class Config:
     cluster_id: str
     node: int
     join: str
-    seeds: tuple[str, ...]  # sorted. With them, process/waiting.py fills in `node`, and `join` or `nodes`
+    seeds: tuple[str, ...]  # sorted; if set, process/waiting.py fills in `node`, and `join` or `nodes`
     weight: int
     address: str
     advertise: str
-    peer_port: int  # to listen on; 0: the default
+    peer_port: int  # the port to listen on, or 0 for the default
     advertised_peer_port: int
     direct: bool
-    direct_port: int  # 0: the default
-    device_port: int  # 0: none
-    shared_port: int  # 0: none
-    processes: int  # 0: "auto", until process/host_size.py has decided
+    direct_port: int  # 0 selects the default
+    device_port: int  # 0 disables the port
+    shared_port: int  # 0 disables the port
+    processes: int  # 0 means "auto", until process/host_size.py has decided
     http_address: str
     zone: str
     data_dir: Path
@@ -136,29 +140,29 @@ class Config:
     wal_total_bytes_max: int
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
-    founds_with_rights: bool = False  # no setting: process/waiting.py decides it
-    spread_over: tuple[str, ...] = ()  # no setting: see `first_map.addresses_to_spread_over`
+    founds_with_rights: bool = False  # not a setting; process/waiting.py decides it
+    spread_over: tuple[str, ...] = ()  # not a setting; see `first_map.addresses_to_spread_over`
 
     @property
     def advertised_http(self) -> str:
-        """Where others reach the HTTP port."""
+        """The address at which others reach the HTTP port."""
         if not is_wildcard(self.http_address):
             return self.http_address
         return f"{self.advertise.rpartition(':')[0]}:{self.http_address.rpartition(':')[2]}"
 
     @property
     def tls_mode(self) -> str:
-        """off, allow, prefer or require."""
+        """The TLS mode: off, allow, prefer or require."""
         return self.tls.mode if self.tls is not None else "off"
 
     def own_ports(self) -> list[int]:
-        """The ports at which only this node listens. The main port is the first."""
+        """Returns the ports on which only this node listens, starting with the main port."""
         addresses = (self.address, self.http_address, peer_address(self.address, self.peer_port))
         further = (self.direct_port if self.direct else 0, self.device_port)
         return [*(split_address("address", address)[1] for address in addresses), *filter(None, further)]
 
     def exposed(self) -> dict[str, str]:
-        """The addresses at which plaintext would cross a network, by their keys."""
+        """Returns the addresses at which plaintext would cross a network, by setting name."""
         addresses = {f"nodes[{i}].address": entry.address for i, entry in enumerate(self.nodes)}
         addresses |= {key: getattr(self, key) for key in ("address", "advertise", "http_address", "join")}
         addresses |= {"seeds": next((seed for seed in self.seeds if not is_loopback(seed)), "")}
@@ -177,12 +181,12 @@ class Config:
         )
 
     def namespace(self, name: str) -> NamespaceConfig | None:
-        """The namespace of that name."""
+        """Returns the namespace with this name, or None."""
         return next((entry for entry in self.namespaces if entry.name == name), None)
 
 
 def from_mapping(raw: Mapping[str, Any]) -> Config:
-    """Validates a parsed TOML document. Raises ConfigError with all problems."""
+    """Validates a parsed TOML document, and raises one ConfigError that lists all errors."""
     problems = Problems()
     top = _values("", "", {name: raw[name] for name in raw if name not in (*TABLES, *LISTS)}, problems)
     raft = _table(raw, "raft", problems)
@@ -253,7 +257,7 @@ _FIELDS = {name: len(settings_of(f"{name}[].")) for name in LISTS}
 
 
 def _values(where: str, prefix: str, given: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
-    """The values of one table. Those with a problem are missing."""
+    """Validates the values of one table, and returns the valid ones."""
     fields = settings_of(prefix)
     unknown = [name for name, value in given.items() if name not in fields or is_table(value)]
     found = {}

@@ -1,4 +1,4 @@
-"""The error of a configuration, which names every problem that one reading finds."""
+"""Configuration errors, and a collector that reports them all at once."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ class ConfigError(ValueError):
     """A key is missing, unknown or invalid, or the file cannot be read.
 
     Attributes:
-        key: its dotted name, such as nodes[0].address, or an environment variable; empty for the whole file.
-        message: its fault, and what to do.
-        others: further problems of the same configuration.
-        place: where it is written, such as a line of the file; empty if not known.
+        key: A dotted name such as nodes[0].address, or an environment variable. Empty for the whole file.
+        message: What is wrong, and how to fix it.
+        others: Further errors in the same configuration.
+        place: Where the key is set, such as a line of the file, or empty if that is unknown.
     """
 
     def __init__(self, key: str, message: str, others: Sequence[ConfigError] = (), place: str = "") -> None:
@@ -32,13 +32,13 @@ class ConfigError(ValueError):
         return "\n  ".join([f"{len(self.others) + 1} problems", first, *map(str, self.others)])
 
     def placed(self, place_of: Callable[[str], str]) -> ConfigError:
-        """The same problems with the place of each key."""
+        """Returns a copy in which every error says where its key is set."""
         others = [other.placed(place_of) for other in self.others]
         return ConfigError(self.key, self.message, others, place_of(self.key))
 
 
 class Problems:
-    """Collects the ConfigErrors of `with` blocks, so that the user can mend them all at once."""
+    """Collects the ConfigErrors raised in `with` blocks, so that the user can fix them all at once."""
 
     def __init__(self) -> None:
         self._found: list[ConfigError] = []
@@ -58,11 +58,11 @@ class Problems:
         return True
 
     def add(self, error: ConfigError) -> None:
-        """Adds an error with all its problems."""
+        """Adds an error and the further errors that it carries."""
         self._found += [error, *error.others]
 
     def raise_all(self) -> None:
-        """Raises one ConfigError with everything that was found; returns if there is nothing."""
+        """Raises one ConfigError that lists all collected errors, if there are any."""
         if self._found:
             first, *others = self._found
             raise ConfigError(first.key, first.message, others, first.place)

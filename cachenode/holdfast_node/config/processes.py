@@ -1,4 +1,4 @@
-"""The configurations of several nodes on one host, from that of the first (`processes`)."""
+"""Derives the configurations of all nodes on a host (`processes`) from the first node's."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from holdfast_node.config.problems import ConfigError
 
 
 def of_host(config: Config) -> list[Config]:
-    """One for each process. Raises ConfigError if their ports overlap."""
+    """Returns one configuration per process, or raises ConfigError if their ports overlap."""
     nodes = [config, *(_further(config, above) for above in range(1, config.processes))]
     used = {config.shared_port}
     listed = {entry.address for entry in config.nodes} | set(config.seeds)

@@ -17,15 +17,15 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
 class Setting(NamedTuple):
-    """One configuration key.
+    """The definition of one configuration key.
 
     Attributes:
-        name: dotted name; "nodes[]." marks a key of a list of tables.
-        default: None for a required key.
-        text: description for the reference page and error messages.
-        minimum, maximum: limits of integers.
-        choices: the values of a text, or the words that an integer may also be.
-        unit: of an integer that is a duration or a size, which may also be written as "1.5s" or "64MiB".
+        name: The dotted name. A prefix such as "nodes[]." marks a key in a list of tables.
+        default: The default value, or None if the key is required.
+        text: The description for the reference page and for error messages.
+        minimum, maximum: The range of an integer.
+        choices: The allowed values of a string, or the words that are allowed in place of an integer.
+        unit: The unit of a duration or size. Such an integer may also be written as "1.5s" or "64MiB".
     """
 
     name: str
@@ -433,11 +433,15 @@ ENVIRONMENT_PREFIX = "HOLDFAST_"
 
 
 def environment_name(key: str) -> str:
-    """The variable that sets a key: raft.heartbeat_ms -> HOLDFAST_RAFT_HEARTBEAT_MS."""
+    """Returns a key's environment variable: raft.heartbeat_ms -> HOLDFAST_RAFT_HEARTBEAT_MS."""
     return ENVIRONMENT_PREFIX + key.upper().replace(".", "_")
 
 
 def settings_of(prefix: str) -> dict[str, Setting]:
-    """The settings of one table by their names in it. prefix: "raft.", "nodes[]."; "": above all tables."""
+    """Returns the settings of one table, keyed by their names within the table.
+
+    Args:
+        prefix: The table's prefix, such as "raft." or "nodes[].", or "" for the top level.
+    """
     names = ((s.name.removeprefix(prefix), s) for s in SETTINGS if s.name.startswith(prefix))
     return {name: setting for name, setting in names if "." not in name}

@@ -31,9 +31,9 @@ def load(
     environ: Mapping[str, str] | None = None,
     flags: Mapping[str, object] | None = None,
 ) -> Config:
-    """Reads the file and applies HOLDFAST_* variables and then flags, which have dotted names.
+    """Reads the file, then applies HOLDFAST_* variables, and then flags, which have dotted names.
 
-    Raises ConfigError with all problems. An empty variable and a flag of value None count as absent.
+    Empty variables and flags that are None count as absent. Raises one ConfigError that lists all errors.
     """
     read = TomlFile.read(file) if file is not None else None
     raw = read.document if read is not None else {}
@@ -63,7 +63,7 @@ def load(
 
 
 def _key_of(variable: str) -> str | None:
-    """The key that an environment variable sets, if any. Raises ConfigError for a probable typo."""
+    """Returns the key that an environment variable sets, or None. Raises ConfigError for a likely typo."""
     if not variable.startswith(ENVIRONMENT_PREFIX):
         return None
     key = BY_VARIABLE.get(variable)
@@ -89,7 +89,7 @@ class TomlFile:
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """Raises ConfigError if the file cannot be read or is not valid TOML."""
+        """Reads and parses the file, and raises ConfigError if it is unreadable or not valid TOML."""
         try:
             text = read_text(path)
             return cls(path, tomllib.loads(text), _lines_of_keys(text))
@@ -105,14 +105,17 @@ class TomlFile:
             raise ConfigError("", f"cannot read {path}: its lists or tables are nested too deeply") from None
 
     def place_of(self, key: str) -> str:
-        """The file and the line of a key such as nodes[0].address, or of its table if it is missing there."""
+        """Returns the file and line of a key such as nodes[0].address, or else of its table."""
         while key and key not in self.lines:
             key = key.rpartition("." if key.rfind(".") > key.rfind("[") else "[")[0]
         return f"{self.path}, line {self.lines[key]}" if key else str(self.path)
 
 
 def _lines_of_keys(text: str) -> dict[str, int]:
-    """The line of each key and table heading. Text of several lines is not recognised: such keys are rare."""
+    """Returns the line number of each key and table heading.
+
+    Multi-line strings are not recognised, because they are rare.
+    """
     lines: dict[str, int] = {}
     tables: Counter[str] = Counter()
     where = ""

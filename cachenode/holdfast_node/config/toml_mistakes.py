@@ -1,4 +1,4 @@
-"""Explains the fault of a TOML file that cannot be parsed: the line, the column and the usual cause.
+"""Explains why a TOML file cannot be parsed, with the line, the column and the likely cause.
 
 The parser reports where it gave up. The cause is usually on the line where that statement begins: text
 without quotes, a Windows path in "...", quotes from a word processor, or the notation of another format.
@@ -16,13 +16,13 @@ _TWICE = re.compile(r"Cannot declare \('([^']+)'")
 _QUOTES = "“”„‟‘’‚‛«»‹›″′´`＂＇"  # noqa: RUF001 the characters that people type by mistake
 _BLANKS = re.compile("[\u00a0\u1680\u2000-\u200f\u2028\u2029\u202f\u205f\u2060\u3000\ufeff]")
 _NOTATIONS = (("{", "JSON"), ("---", "YAML"), ("<", "HTML or XML"), ("```", "Markdown"))
-# How much text is parsed to find the beginning of a statement: a fraction of a second.
+# Limits how much text is parsed to find the start of a statement, to a fraction of a second's work.
 _PARSED_CHARACTERS_MAX = 2_000_000
 _SHOWN_MAX = 60
 
 
 def explain(text: str, problem: str) -> str:
-    """Two lines: the place with what is written there, and the cause. problem: the message of the parser."""
+    """Turns the parser's message into two lines: the location with its text, and the cause."""
     lines = text.split("\n")
     place = _PLACE.search(problem)
     number, column = (int(place[1]), int(place[2])) if place and place[1] else (len(lines), 0)
@@ -36,7 +36,10 @@ def explain(text: str, problem: str) -> str:
 
 
 def _begin(lines: list[str], number: int) -> int:
-    """The line where the statement begins that fails at line `number`: everything before it is valid."""
+    """Returns the first line of the statement that fails at line `number`.
+
+    Everything before the returned line is valid TOML.
+    """
     tries = _PARSED_CHARACTERS_MAX // sum(map(len, lines), start=1)
     for before in range(number - 1, max(number - 1 - tries, 0), -1):
         try:
@@ -48,7 +51,7 @@ def _begin(lines: list[str], number: int) -> int:
 
 
 def _cause_in_file(text: str, reason: str) -> str | None:
-    """The cause if it is not one line: another format, or a repetition."""
+    """Returns a cause that spans lines (another file format, or a duplicate), or None."""
     for begin, name in _NOTATIONS:
         if text.lstrip().startswith(begin):
             return f"the file looks like {name}. TOML has lines such as node = 1"
@@ -61,7 +64,7 @@ def _cause_in_file(text: str, reason: str) -> str | None:
 
 
 def _cause_in_line(line: str) -> str | None:
-    """The usual cause of an error in this line, and how to write it. None: not known."""
+    """Returns the likely mistake in this line and how to fix it, or None if it is unknown."""
     if line.lstrip().startswith((";", "//")):
         return "a comment starts with #"
     if _BLANKS.search(_TEXT.sub("", line)):

@@ -1,4 +1,4 @@
-"""Checks the value of one setting, and takes it as people write it: "64MiB", "true", or a number in quotes.
+"""Validates the value of one setting, and accepts forms such as "64MiB", "true" or a quoted number.
 
 Environment variables are always text, so a file and the environment accept the same forms.
 """
@@ -44,7 +44,10 @@ _DIGITS_MAX = 30
 
 
 def checked(key: str, value: Any, setting: Setting) -> Any:
-    """The value in the setting's type; its default if it is absent. Raises ConfigError with `key`."""
+    """Validates a value and returns it in the setting's type, or the default if it is absent.
+
+    Raises ConfigError for `key` if the value is invalid, or is required and absent.
+    """
     if value is None:
         if setting.default is None:
             raise ConfigError(key, f"is required: {setting.text}")
@@ -67,7 +70,7 @@ def checked(key: str, value: Any, setting: Setting) -> Any:
 
 
 def _converted(value: Any, setting: Setting) -> Any:
-    """The value in the setting's type, or unchanged if it has none of the forms."""
+    """Converts a value to the setting's type, or returns it unchanged if that is not possible."""
     if isinstance(value, tuple) and setting.kind is list:
         return list(value)
     if not isinstance(value, str) or setting.kind is list:
@@ -96,9 +99,10 @@ def _number(text: str, unit: str) -> int | None:
 
 
 def _check_text(key: str, text: str) -> None:
-    """Refuses secrets, which would be shown as names of files, hosts or zones, and control characters.
+    """Rejects text that contains a secret or a control character.
 
-    Where a Windows path is in double quotes, TOML reads a tab in it.
+    A secret would later be displayed as the name of a file, host or zone. A control character such as a tab
+    appears when a Windows path is written in TOML's double quotes.
     """
     if key != "join_token" and has_secret(text):
         raise ConfigError(key, f"{_shown(text)} contains a secret: give only a name, an address or a file")
@@ -112,7 +116,7 @@ def _check_text(key: str, text: str) -> None:
 
 
 def _shown(value: Any) -> str:
-    """The value as it is written in TOML, shortened."""
+    """Formats a value for an error message as it is written in TOML, redacted and shortened."""
     if isinstance(value, bool):
         return str(value).lower()
     text = redact(repr(value) if isinstance(value, str | list | dict | float | int) else str(value))

@@ -1,1 +1,1 @@
-"""What a node knows of jobs: it lists them and reports those without a worker. See docs/design/jobs.md."""
+"""The node's side of jobs: listing them, and reporting jobs without a worker. See docs/design/jobs.md."""

@@ -1,11 +1,13 @@
-"""What jobs demand of the calls that create, change, delete and replace namespaces.
+"""Guards that protect jobs when namespaces are created, changed, deleted or replaced.
 
-A job names its namespace, and a name can be used again. Three rules keep the two owners of a name apart:
-- A namespace is not deleted while one of its jobs has not ended. Those that have ended are deleted with it.
-- That check can race with the start of a job, and is skipped while jobs cannot be read. So the jobs that a
-  name still has are deleted before it is created or restored again.
-- That is skipped too if jobs cannot be read and access control is off. So a job that could continue in
-  another namespace stores the `home` of its own (`Job.home`), and does nothing in any other.
+A job refers to its namespace by name, and a name can be reused. Three rules keep the old and the new owner of
+a name apart:
+
+- A namespace cannot be deleted while it has an unfinished job. Jobs that have ended are deleted with it.
+- That check can race with the start of a job, and is skipped while jobs cannot be read. Any jobs left under a
+  name are therefore deleted before a namespace of that name is created or restored.
+- That cleanup is skipped too if jobs cannot be read and access control is off. A job that could continue in
+  another namespace therefore stores its own namespace's `home` (`Job.home`), and does nothing in any other.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ _CHANGEABLE: Final = frozenset(("name", "budget_bytes", "replicas", "dry_run"))
 
 
 class JobGuards:
-    """See the module docstring. Its methods raise HoldfastError."""
+    """Guards that wrap namespace calls, and raise HoldfastError to refuse them."""
 
     def __init__(
         self,
@@ -69,7 +71,10 @@ class JobGuards:
         }
 
     async def create(self, proceed: Handler, request: pb.CreateNamespaceRequest, call: Call) -> Any:
-        """The guard of CreateNamespace."""
+        """Guards CreateNamespace by deleting the jobs of an earlier namespace with the same name.
+
+        For the jobs namespace itself, it replaces the requested settings with fixed ones.
+        """
         name, removed = request.namespace.name, 0
         if name == JOBS_NAMESPACE:
             await self._context.formed()
@@ -87,7 +92,10 @@ class JobGuards:
     async def _remove_leftovers(
         self, name: str, check_free: Callable[[], Awaitable[object]], call: Call, *, dry_run: bool
     ) -> int:
-        """Returns their number. They are read before the name is found free, so none is of a new owner."""
+        """Deletes the jobs left under an unused namespace name, and returns their number.
+
+        The jobs are read before checking that the name is free, so none of them can belong to a new owner.
+        """
         while True:
             try:
                 entries = await self._leftovers(name, call)
@@ -100,7 +108,7 @@ class JobGuards:
                 return len(entries)
 
     async def _leftovers(self, name: str, call: Call) -> list[Entry]:
-        """The jobs of a name that is about to be given out."""
+        """Returns the jobs left under a namespace name that is about to be reused."""
         try:
             return await self._entries(name, call, with_remains=True)
         except HoldfastError as problem:
@@ -130,7 +138,7 @@ class JobGuards:
         else:
             check_deletion(name, entries)
             response = await proceed(request, call)
-            with suppress(HoldfastError):  # the namespace is gone, and the next one of its name tries again
+            with suppress(HoldfastError):  # the namespace is gone; reusing its name retries this
                 if entries and (request.dry_run or await self._remove(entries, call)):
                     response.explanation += f". {_deleted_text(len(entries))} that had ended"
         response.knows_jobs = True
@@ -139,14 +147,20 @@ class JobGuards:
     async def _begin_restore(
         self, proceed: Handler, request: backup_pb2.BeginRestoreRequest, call: Call
     ) -> Any:
-        """Refuses before anything is closed. StageNamespace looks again, with `check_range`."""
+        """Refuses to restore over existing jobs, before any namespace is closed.
+
+        StageNamespace checks again, with `check_range`.
+        """
         is_open = not _closes_jobs(self._context.gate.restore)
         if JOBS_NAMESPACE in request.namespaces and is_open and not call.is_forwarded:
             check_deletion(JOBS_NAMESPACE, await self._entries(JOBS_NAMESPACE, call))
         return await proceed(request, call)
 
     async def _stage(self, proceed: Handler, request: backup_pb2.StageNamespaceRequest, call: Call) -> Any:
-        """A restore into a free name is a creation. Nobody else can take the name while it lasts."""
+        """Deletes leftover jobs before a restore creates a namespace under a free name.
+
+        Nobody else can take the name during the restore.
+        """
         restore, space = self._context.gate.restore, request.namespace
         is_valid = restore is not None and restore.id == request.id and space.name in restore.namespaces
         if is_valid and not _closes_jobs(restore) and not call.is_forwarded:
@@ -160,7 +174,10 @@ class JobGuards:
         return await proceed(request, call)
 
     async def _follow(self, proceed: Handler, request: mirrors_pb2.MirrorsFollowRequest, call: Call) -> Any:
-        """A namespace that becomes a mirror gets a new home, but keeps its owner. So its jobs move along."""
+        """Updates the `home` of a namespace's jobs when the namespace becomes a mirror.
+
+        The namespace gets a new home but keeps its owner, so its jobs must follow.
+        """
         before = self._core.namespaces.get(request.namespace or DEFAULT_NAMESPACE)
         response = await proceed(request, call)
         if before is None or call.is_forwarded or request.dry_run:
@@ -174,12 +191,12 @@ class JobGuards:
                 home = next((each.home for each in spaces if each.name == before.name), before.home)
                 for entry in entries if home != before.home else ():
                     await set_home(self._store(JOBS_NAMESPACE, call), entry, home)
-        except HoldfastError as problem:  # they stop, and say what to do
+        except HoldfastError as problem:  # the jobs will stop, and say what to do
             log.warning("jobs.not_moved namespace=%s: %s", before.name, problem)
         return response
 
     async def _entries(self, namespace: str, call: Call, *, with_remains: bool = False) -> list[Entry]:
-        """Its jobs; for the namespace of jobs, all."""
+        """Returns the jobs of a namespace, or all jobs if given the jobs namespace itself."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             return []
         now = self._context.now()
@@ -194,7 +211,7 @@ class JobGuards:
 
 
 async def remove_jobs(jobs: Store, entries: Sequence[Entry]) -> bool:
-    """False: one of them has changed since it was read, and some are left."""
+    """Deletes the jobs, but stops and returns False if one has changed since it was read."""
     for first in range(0, len(entries), JOBS_AT_ONCE):
         some = entries[first : first + JOBS_AT_ONCE]
         keys = [(part + entry.job.path).encode() for entry in some for part in PARTS]
@@ -208,7 +225,10 @@ def _closes_jobs(restore: backup_pb2.Restore | None) -> bool:
 
 
 def _is_of(job: Job, saved: pb.Namespace) -> bool:
-    """Whether the job is known to be of this namespace of a backup. It may have been restored first."""
+    """Returns whether a job is known to belong to this namespace of a backup.
+
+    The job may have been restored before its namespace.
+    """
     if job.home is not None:
         return job.home == saved.home
     queues = [saved.mirror.consumer_id, *(each.id for each in saved.consumers)]
@@ -216,14 +236,20 @@ def _is_of(job: Job, saved: pb.Namespace) -> bool:
 
 
 def check_range(shard: Shard, keys: KeyRange) -> None:
-    """Raises CONDITION_FAILED if a range covers a job. Its queue would stay, and a rollout lose its undo."""
+    """Refuses the deletion of a range that covers a job, by raising CONDITION_FAILED.
+
+    The job's queue would otherwise be left behind, and a rollout could no longer be undone.
+    """
     for entry in entries_of(shard.state._space.pages):
         if any((part + entry.job.path).encode() in keys for part in (DEFINITIONS, STATES)):
             raise in_the_way(f"the range has the job {entry.job.path}", [entry])
 
 
 async def set_home(jobs: Store, entry: Entry, home: int) -> bool:
-    """False: the job has changed. Its generation stays, so one that has ended does not start again."""
+    """Sets a job's `home`, and returns False if the job has changed since it was read.
+
+    The generation is kept, so a job that has ended does not start again.
+    """
     value = json.dumps(entry.changed(home=home) | {"generation": entry.job.generation}).encode()
     put = {"key": (DEFINITIONS + entry.job.path).encode(), "put": {"value": value}}
     return await _if_unchanged(jobs, [entry], [put])
@@ -247,7 +273,10 @@ def _unreadable(risk: str, problem: HoldfastError) -> HoldfastError:
 
 
 def _creation(asked: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
-    """The settings of the namespace of jobs are fixed, because any namespace's administrator creates it."""
+    """Builds the request that creates the jobs namespace.
+
+    The settings are fixed, because the administrator of any namespace may create it.
+    """
     if level < JOBS_LEVEL:  # an older node would let anybody write a job
         why = f"jobs need feature level {JOBS_LEVEL}, not {level}: see `holdfast cluster upgrade`"
         raise error(Reason.CONDITION_FAILED, why)
@@ -258,7 +287,7 @@ def _creation(asked: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespac
 
 
 def _check_change(request: pb.SetNamespaceRequest) -> None:
-    """Raises HoldfastError if it could evict a job, hold up a lease, or copy jobs elsewhere."""
+    """Rejects changes to the jobs namespace that could evict a job, delay a lease or copy jobs."""
     for field, _ in request.ListFields():
         if field.name not in _CHANGEABLE and not (field.name == "limits" and not request.limits.ListFields()):
             why = (

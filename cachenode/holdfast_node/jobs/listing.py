@@ -26,12 +26,12 @@ from holdfast_node.cache.keyspace.record import HEADER_BYTES
 LAG_S_MAX: Final = 60.0
 PAGE_KEYS: Final = 500
 JOBS_IN_A_TURN: Final = 100
-"""After decoding so many, it lets the node's other work run."""
+"""The number of jobs to decode before yielding to the event loop."""
 _COUNT_MAX: Final = 2**64 - 1
 
 
 class StoredJobs(NamedTuple):
-    """What the namespace of jobs holds."""
+    """The jobs and workers stored in the jobs namespace."""
 
     entries: list[Entry]
     workers: Workers
@@ -40,9 +40,10 @@ class StoredJobs(NamedTuple):
 async def read_jobs(
     store: Store, prefixes: Iterable[str] = ("",), *, with_remains: bool = False
 ) -> StoredJobs:
-    """From the keys with these prefixes. store: of the namespace of jobs. Raises HoldfastError.
+    """Reads the jobs and workers whose keys have the given prefixes, or raises HoldfastError.
 
-    with_remains: also the jobs that have lost their definition but not their other keys, at revision 0.
+    `store` must be for the jobs namespace. If `with_remains` is set, the result also includes, at revision 0,
+    jobs that have lost their definition but still have other keys.
     """
     items = [item for prefix in prefixes for item in await _scan(store, prefix)]
     if with_remains:
@@ -73,12 +74,15 @@ async def _scan(store: Store, prefix: str) -> list[Any]:
 
 
 def entries_of(keys: Pages) -> Iterator[Entry]:
-    """The jobs in a replica of their namespace, without revisions."""
+    """Returns the jobs in a replica of the jobs namespace, without their revisions."""
     return entries_in(Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
 
 
 def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], int]]:
-    """Metrics from the keys of the namespace of jobs. A node reports them, as no worker may be left."""
+    """Yields job metrics computed from the keys of the jobs namespace.
+
+    A node reports these metrics because there may be no worker left to do so.
+    """
     running = 0
     for entry in entries_of(keys):
         running += entry.phase == "running"
@@ -91,14 +95,14 @@ def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], int]]:
 
 
 def abort_reason(entry: Entry) -> str:
-    """Why a rollout has aborted by itself. Empty once an operator has acted, by `abort` or `undo`."""
+    """Returns why a rollout aborted automatically, or "" once an operator ran `abort` or `undo`."""
     if (entry.job.kind, entry.job.settings.get("goal")) != (KIND, Goal.RUN):
         return ""
     return str((decoded(entry.state, dict[str, Any]) or {}).get("reason") or "")
 
 
 def may_read_job(grants: Grants, namespace: str, name: str) -> bool:
-    """Whether the caller could itself read all keys that describe this job."""
+    """Returns whether the caller has permission to read all keys that describe this job."""
     return all(_may_read(grants, key) for key in (WORKERS, *(f"{part}{namespace}/{name}" for part in PARTS)))
 
 
@@ -111,7 +115,10 @@ def _may_read(grants: Grants, key: str) -> bool:
 
 
 def jobs_message(jobs: StoredJobs, grants: Grants, namespace: str) -> pb.ListJobsResponse:
-    """What the caller may see. namespace: empty for all."""
+    """Builds a ListJobs response from the jobs and workers that the caller may see.
+
+    An empty `namespace` selects all namespaces.
+    """
     answer = pb.ListJobsResponse()
     for entry in jobs.entries:
         job = entry.job
@@ -124,7 +131,10 @@ def jobs_message(jobs: StoredJobs, grants: Grants, namespace: str) -> pb.ListJob
 
 
 def _problem_of(entry: Entry, jobs: StoredJobs) -> str:
-    """A mirror also reports problems while it runs, such as an old primary that still takes writes."""
+    """Describes what is wrong with a job, or returns "" if nothing is.
+
+    A mirror also reports problems while it runs, such as an old primary that still accepts writes.
+    """
     reported = entry.progress.details.get("problem") if entry.progress and entry.phase == "running" else ""
     return explain(entry, jobs.workers.running) or one_line(str(reported or ""))
 
@@ -142,12 +152,15 @@ def _job_message(entry: Entry, problem: str) -> pb.Job:
 
 
 def _count(stored: int | None) -> int | None:
-    """Any administrator of a namespace can store any number."""
+    """Returns a stored count, or None if it does not fit into a uint64.
+
+    The check is needed because the administrator of any namespace can store any number.
+    """
     return stored if stored is not None and 0 <= stored <= _COUNT_MAX else None
 
 
 def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
-    """Lost workers, jobs that fail, lag, are paused or are unsafe, and rollouts that have aborted."""
+    """Yields findings for lost workers, aborted rollouts, and failing, lagging, paused or unsafe jobs."""
     for worker, silent_ms in jobs.workers.lost:
         text = f"worker {one_line(worker.name)} has been silent for {age_text(silent_ms / 1000)}"
         yield Problem("worker-lost", f"{text}: it has died, is frozen, or cannot reach the cluster")

@@ -1,11 +1,11 @@
-"""The methods of holdfast.v1.Mirrors that the placement leader answers: they change a namespace's role.
+"""The methods of holdfast.v1.Mirrors that change a namespace's role, served by the placement leader.
 
 Invariants:
-- A role is replaced only if it is still the one that the call has seen.
-- A call succeeds only after every shard has applied the role. A retry continues where a call has stopped.
-- A role that refuses writes is also confirmed by its epoch. A shard may still have it from an earlier time,
-  and a leader that knows only the role in between would accept writes.
-- A namespace becomes a mirror only after the last check. So a retry that finds that role can skip them.
+- A role is replaced only if it has not changed since the call read it.
+- A call succeeds only after every shard has applied the role. A retry continues where the call stopped.
+- A role that refuses writes is also confirmed by its epoch. A shard may still have the same role from an
+  earlier time, and a leader that knows only the role in between would accept writes.
+- A namespace becomes a mirror only after the last check, so a retry that finds that role can skip the checks.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 PEER_BYTES_MAX: Final = 256
 SILENCE_MS: Final = range(1000, 3_600_001)
 UNSEEN_REVISIONS: Final = 2**32
-"""More than a source can have issued beyond the last page that reached its mirror."""
+"""An upper bound on the revisions that a source issued after the last page its mirror received."""
 _DESCRIBED: Final[dict[int, str]] = {
     Role.NONE: "has no part in a mirror",
     Role.FOLLOWING: "is a mirror of {}",
@@ -53,24 +53,22 @@ _DESCRIBED: Final[dict[int, str]] = {
 
 
 def namespace_of(request: Any) -> str:
-    """Raises INVALID."""
+    """Returns the request's namespace or the default one, and raises INVALID for a bad name."""
     return checked_namespace(request.namespace or DEFAULT_NAMESPACE)
 
 
 def wrong_role(namespace: str, mirror: Mirror, advice: str = "") -> HoldfastError:
-    """The refusal of a call that needs another role."""
+    """Builds the error for a call that the namespace's current mirror role does not allow."""
     message = f"namespace {namespace} {_DESCRIBED[mirror.role].format(mirror.peer)}{advice}"
     return error(Reason.CONDITION_FAILED, message, field="role")
 
 
 class RoleCalls:
-    """Handlers of these methods."""
-
     def __init__(self, context: NodeContext, gateway: Gateway, leader: LeaderCalls) -> None:
         self._context, self._gateway, self._leader = context, gateway, leader
 
     def handlers(self) -> dict[str, Handler]:
-        """The handlers by method name."""
+        """Returns the handlers by method name."""
         acts: dict[str, Act] = {
             "Follow": self._follow, "Status": self._status, "Promote": self._promote,
             "SetSuccessor": self._set_successor,
@@ -104,7 +102,7 @@ class RoleCalls:
         return answer.namespace
 
     async def _survey(self, leading: Leading, space: Namespace) -> list[cache_pb2.MirrorStepResult]:
-        """The state of each shard, once it has the namespace's role."""
+        """Waits until every shard has the namespace's role, and returns the state of each."""
         return await self._steps(leading, space).everywhere(cache_pb2.MirrorStep())
 
     async def _status(self, leading: Leading, request: Any) -> pb.MirrorsStatusResponse:
@@ -141,10 +139,11 @@ class RoleCalls:
     async def _proved_empty(
         self, leading: Leading, space: Namespace, wanted: Mirror, dry_run: bool
     ) -> Namespace:
-        """Returns the namespace once it refuses writes and has no key. A dry run only looks at the keys.
+        """Makes the namespace refuse writes, checks that it is empty, and returns it.
 
-        A write may be under way at the first look. So the namespace gets its source as a successor, and is
-        looked at again. The incarnation, which no other successor has, marks that role as provisional.
+        A write may be in flight during the first count. The source is therefore made the namespace's
+        successor, and the keys are counted again. The incarnation, which no other successor has, marks that
+        role as provisional. A dry run only counts the keys.
         """
         if space.mirror.role not in (Role.NONE, Role.SUPERSEDED):
             raise wrong_role(space.name, space.mirror, f": {_overwrite_advice(space.name)}")
@@ -261,7 +260,7 @@ def _checked_peer(peer: str) -> str:
 
 
 def _cluster(peer: str) -> str:
-    """The name in `NAME at ADDRESSES`. The addresses of a cluster change with its nodes."""
+    """Extracts the name from `NAME at ADDRESSES`, since the addresses change with the nodes."""
     return peer.partition(" at ")[0]
 
 

@@ -31,14 +31,12 @@ Step = cache_pb2.MirrorStep
 
 
 class MirrorsService:
-    """See the module docstring."""
-
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, leader: LeaderCalls) -> None:
         self._context, self._core, self._gateway = context, core, gateway
         self._roles = RoleCalls(context, gateway, leader)
 
     def methods(self) -> list[Method]:
-        """What the main port serves."""
+        """Returns the gRPC methods of the Mirrors service."""
         own: dict[str, Handler] = {"Apply": self._apply, "Renew": self._renew}
         return methods_of(pb, "Mirrors", self._roles.handlers() | own)
 
@@ -65,7 +63,10 @@ class MirrorsService:
         return _response(results)
 
     def _check_places(self, request: pb.MirrorsApplyRequest) -> None:
-        """A change outside of the page's places would reach no shard. Raises INVALID."""
+        """Checks that a page's changes lie within its places, and raises INVALID if not.
+
+        A change outside them would reach no shard.
+        """
         page, units = request.page, self._context.routing.hashed_by(namespace_of(request))
         span = KeyRange(page.places.start, page.places.end)
         for change in (*page.changes[:1], *page.changes[-1:]):
@@ -98,7 +99,10 @@ class MirrorsService:
         self, request: pb.MirrorsApplyRequest | pb.MirrorsRenewRequest, call: Call, role: Role,
         source: tuple[int, int],
     ) -> Steps:  # fmt: skip
-        """Raises HoldfastError unless the namespace has this role and source, or gets them in a moment."""
+        """Waits briefly for the namespace to have this role and source, and returns its `Steps`.
+
+        Raises HoldfastError if the namespace does not get them in time.
+        """
         await self._context.formed()
         mirror = partial(self._mirror, namespace := namespace_of(request), role, source)
         until = call.began + min(NEWS_S, (call.deadline - call.began) / 2)

@@ -24,13 +24,14 @@ from holdfast_node.rpc.cache.shard_calls import ask_patiently
 
 SHARDS_AT_ONCE: Final = 32
 CHANGE_OVERHEAD_BYTES: Final = 48
-"""What a change takes on the wire besides its key and value, at most."""
+"""The maximum wire size of a change, not counting its key and value."""
 
 
 class Steps:
-    """The steps of one call in one namespace.
+    """Sends the mirror steps of one call to the shards of one namespace.
 
-    mirror: returns what the shards must agree with, or raises HoldfastError if the call has to end.
+    Args:
+        mirror: Returns the mirror state that the shards must have, or raises HoldfastError to end the call.
     """
 
     def __init__(
@@ -43,7 +44,10 @@ class Steps:
     async def everywhere(
         self, step: pb.MirrorStep, span: KeyRange = EVERYWHERE, changes: Sequence[pb.Change] = ()
     ) -> list[pb.MirrorStepResult]:
-        """As `in_order`, but the shards work at the same time, and continue if one of them fails."""
+        """Runs a step on all shards of the range concurrently, and returns their results.
+
+        If one shard fails, the others finish before the error is raised.
+        """
         places = self._places(changes)
 
         async def in_part(part: KeyRange) -> list[pb.MirrorStepResult]:
@@ -62,7 +66,10 @@ class Steps:
     def in_order(
         self, step: pb.MirrorStep, span: KeyRange, changes: Sequence[pb.Change]
     ) -> AsyncIterator[tuple[pb.MirrorStepResult, bytes]]:
-        """The result of each part of the range, and where the next part starts; b'': none does."""
+        """Runs a step on one part of the range after another.
+
+        Yields each part's result with the start of the next part, or with b'' after the last part.
+        """
         return self._walk(step, span, changes, self._places(changes))
 
     def _places(self, changes: Sequence[pb.Change]) -> list[bytes]:
@@ -107,7 +114,7 @@ class Steps:
 
 
 def _fitting(changes: Sequence[pb.Change]) -> int:
-    """The number of changes that fit into one operation. The first always fits."""
+    """Returns how many of the changes fit into one operation. The first always fits."""
     size = 0
     for count, change in enumerate(changes):
         size += change.ByteSize() + CHANGE_OVERHEAD_BYTES

@@ -1,1 +1,1 @@
-"""Watches a node: its metrics and health for operators and probes over HTTP, and the CPU left on its host."""
+"""Monitoring of a node: its metrics, its health probes, and the spare CPU of its host."""

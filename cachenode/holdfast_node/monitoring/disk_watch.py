@@ -48,11 +48,17 @@ class DirectoryCheck:
         self.path = path
         self._identity_file = path / identity_file
         folders = (path, path / wal.FOLDER, path / snapshots.FOLDER)
-        # They stay open, so that no new folder gets the same inode. Another `Disk` may have no folders here.
+        # The folders stay open so that no new folder reuses an inode. Another `Disk` may have no folders
+        # here.
         self._folders = {each: os.open(each, os.O_RDONLY | os.O_CLOEXEC) for each in folders if each.is_dir()}
 
     def run(self) -> None:
-        """Raises DirectoryLostError, or OSError if the directory cannot be written at present."""
+        """Checks that the directory is still the same one, and is writable.
+
+        Raises:
+            DirectoryLostError: The directory or a part of it is gone or was replaced.
+            OSError: The directory cannot be written at present.
+        """
         try:
             for folder, descriptor in self._folders.items():
                 if not os.path.samestat(folder.stat(), os.fstat(descriptor)):
@@ -78,7 +84,10 @@ class DirectoryCheck:
 async def watch_directory(
     check: DirectoryCheck, disk: DiskSupervisor, fatal: Callable[[BaseException], None]
 ) -> None:
-    """Runs until it is cancelled, or has called `fatal`."""
+    """Checks the directory periodically, and suspends the disk while the check fails.
+
+    Runs until it is cancelled, or until it has called `fatal` because the directory is lost.
+    """
     loop = asyncio.get_running_loop()
     ends: asyncio.Queue[BaseException | None] = asyncio.Queue()
 

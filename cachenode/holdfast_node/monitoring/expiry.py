@@ -17,13 +17,19 @@ from holdfast._shared.text import count_text
 DAY_S: Final = 86_400
 WARN_S: Final = 14 * DAY_S
 LIFETIME_S_MIN: Final = 7 * DAY_S
-"""A certificate with a shorter life is assumed to be renewed automatically."""
+"""The shortest certificate lifetime that gets warnings.
+
+A certificate with a shorter lifetime is assumed to be renewed automatically.
+"""
 REMEMBERED_S: Final = 25 * 3600
-"""A client that connects only once a day, such as a backup, is reported without gaps."""
+"""How long a client is remembered, so that a daily one such as a backup is reported without gaps."""
 REPLACED_S: Final = 15
-"""After a renewal, other processes of the same name have this long to show that they use the old file."""
+"""How long, after a renewal, other processes of that name have to show they use the old file."""
 CLIENTS_MAX: Final = 1000
-"""Further clients are ignored until there is room, by which time the finding has been raised anyway."""
+"""The maximum number of tracked clients.
+
+Further clients are ignored, because the finding has been raised by then anyway.
+"""
 NAME_CHARACTERS_MAX: Final = 80
 
 

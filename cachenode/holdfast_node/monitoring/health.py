@@ -31,12 +31,13 @@ INTERVAL_S = 0.5
 
 
 class ReplicaFacts(NamedTuple):
-    """One local replica.
+    """The status of one local replica.
 
     Attributes:
-        stopped: the reason why it has stopped; empty while it runs.
-        catching_up: it still applies entries that its log held at the start or when it became leader.
-        is_placement: of the placement group, without which shards still serve.
+        stopped: Why the replica has stopped, or empty while it runs.
+        catching_up: Whether it is still applying the entries that its log held at startup or when it became
+            leader.
+        is_placement: Whether it belongs to the placement group, which shards do not need in order to serve.
     """
 
     group: int
@@ -47,21 +48,22 @@ class ReplicaFacts(NamedTuple):
 
     @property
     def serves(self) -> bool:
-        """Whether it serves reads of every level, and writes by its leader."""
+        """Whether the replica's shard serves reads at every level, and writes through its leader."""
         return self.has_quorum and not self.stopped and not self.catching_up
 
 
 class NodeFacts(NamedTuple):
-    """The state of a node at one moment.
+    """The status of a node at one moment, from which its health is derived.
 
     Attributes:
-        clock_offset_ms: difference of its wall clock from the median of all nodes.
-        in_cluster: the placement group has contacted this process, and a majority of its nodes is connected.
-        disk_shortage: message about missing disk space; empty if there is enough.
-        warnings: problems that do not prevent serving.
-        knows_rights: it has a copy of the access table. Without one it serves no call.
-        doubts_rights: calls wait until the placement leader has confirmed that copy.
-        disk_fault: why its disk is of no use; empty if it works.
+        clock_offset_ms: The offset of the node's wall clock from the median of all nodes.
+        in_cluster: Whether the placement group has contacted this process, and a majority of its nodes is
+            connected.
+        disk_shortage: A message about missing disk space, or empty if there is enough.
+        warnings: Problems that do not prevent serving.
+        knows_rights: Whether the node has a copy of the access table. Without one it serves no calls.
+        doubts_rights: Whether calls wait until the placement leader has confirmed that copy.
+        disk_fault: Why the disk is unusable, or empty if it works.
     """
 
     replicas: tuple[ReplicaFacts, ...]
@@ -90,7 +92,7 @@ def assess(facts: NodeFacts) -> Health:
         text for text in ("the node is shutting down" if facts.closing else "", facts.disk_fault) if text
     ]
     ready = not problems
-    if facts.disk_full:  # before the replicas: they may lack a quorum because of it
+    if facts.disk_full:  # listed first, because it may be why replicas lack a quorum
         ready = False
         problems.append(
             facts.disk_shortage or "the data disk is full: writes are refused until space is freed"
@@ -120,7 +122,7 @@ def assess(facts: NodeFacts) -> Health:
 
 
 def serving(facts: NodeFacts) -> dict[str, bool]:
-    """Status of every name of the gRPC health service. True: SERVING."""
+    """Returns, for each name of the gRPC health service, whether it is SERVING."""
     names = {"": assess(facts).ready}
     for replica in facts.replicas:
         names[f"shard/{replica.group}"] = replica.serves and not (facts.closing or facts.disk_fault)
@@ -128,7 +130,7 @@ def serving(facts: NodeFacts) -> dict[str, bool]:
 
 
 def page(result: Health, ok: bool) -> Page:
-    """The health as a JSON page with status 200 or 503."""
+    """Renders the health as a JSON page with status 200 or 503."""
     document = {"ok": ok, "alive": result.alive, "ready": result.ready, "problems": result.problems}
     return Page(200 if ok else 503, "application/json", json.dumps(document).encode() + b"\n")
 
@@ -136,7 +138,7 @@ def page(result: Health, ok: bool) -> Page:
 def starting_pages(
     why: Callable[[], str] = lambda: "the node is starting: it loads its data",
 ) -> Mapping[str, Callable[[], Page]]:
-    """The pages of a node that does not serve yet: alive, but not ready."""
+    """Returns the probe pages of a starting node, which is alive but not ready."""
     return {
         "/healthz": lambda: page(Health(True, False, (why(),)), True),
         "/readyz": lambda: page(Health(True, False, (why(),)), False),
@@ -144,11 +146,13 @@ def starting_pages(
 
 
 class HealthReporter:
-    """The statuses of the gRPC health service. Before the first report, the node as a whole is not serving.
+    """Keeps the statuses of the gRPC health service up to date.
+
+    Before the first report, the node as a whole is not serving.
 
     Attributes:
-        statuses: by name. True: SERVING.
-        changed: is set, and replaced, when they have changed.
+        statuses: For each name, whether it is SERVING.
+        changed: An event that is set, and then replaced, when the statuses change.
     """
 
     def __init__(self, facts: Callable[[], NodeFacts], interval_s: float = INTERVAL_S) -> None:
@@ -160,7 +164,7 @@ class HealthReporter:
         self._reported: NodeFacts | None = None
 
     async def run(self) -> None:
-        """Reports until cancelled."""
+        """Updates the statuses periodically until cancelled."""
         while True:
             self.report()
             await asyncio.sleep(self._interval_s)

@@ -23,7 +23,10 @@ class _Mallinfo(ctypes.Structure):
 
 
 def make_threads_small() -> None:
-    """Call it before threads start. Rlimits count what each reserves: by default 72 MiB of addresses."""
+    """Reduces the address space that each new thread reserves.
+
+    Call this before any thread starts. Rlimits count the reservation, which is 72 MiB per thread by default.
+    """
     if hasattr(_LIBC, "pthread_setattr_default_np"):  # it holds for the threads of gRPC too
         attributes = (ctypes.c_uint64 * 16)()  # larger than any pthread_attr_t
         _LIBC.pthread_attr_init(attributes)
@@ -34,13 +37,19 @@ def make_threads_small() -> None:
 
 
 def map_large_blocks() -> None:
-    """For a process under an rlimit, which counts the gaps in the heap even after a trim."""
+    """Makes glibc allocate large blocks with mmap instead of on the heap.
+
+    This helps a process under an rlimit, which counts the gaps in the heap even after a trim.
+    """
     if hasattr(_LIBC, "malloc_trim"):
         _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
 
 
 def free_bytes() -> int:
-    """The addresses that glibc holds for later allocations. It visits every free block. 0: unknown."""
+    """Returns the free bytes that glibc holds for later allocations, or 0 if unknown.
+
+    The call visits every free block.
+    """
     if not hasattr(_LIBC, "mallinfo2"):
         return 0
     _LIBC.mallinfo2.restype = _Mallinfo
@@ -54,7 +63,7 @@ def trim_soon() -> None:
 
 
 async def trim_heap() -> None:
-    """Runs until it is cancelled, or returns immediately if the C library has no malloc_trim."""
+    """Trims the heap periodically until cancelled, if the C library has malloc_trim."""
     while hasattr(_LIBC, "malloc_trim"):
         await asyncio.sleep(TRIM_EVERY_S)
         trim_soon()

@@ -13,8 +13,6 @@ SECONDS: Final = (
 
 
 class Histogram:
-    """Counts durations by bucket."""
-
     __slots__ = ("_sum", "counts")
 
     def __init__(self) -> None:
@@ -22,23 +20,22 @@ class Histogram:
         self._sum = 0.0
 
     def add(self, seconds: float, count: int = 1) -> None:
-        """Counts equal durations."""
+        """Records `count` occurrences of a duration."""
         self.counts[bisect_left(SECONDS, seconds)] += count
         self._sum += seconds * count
 
     def copy(self) -> Histogram:
-        """The present counts."""
         other = Histogram()
         other.counts, other._sum = self.counts.copy(), self._sum
         return other
 
     @property
     def total(self) -> int:
-        """Number of durations."""
+        """The number of recorded durations."""
         return sum(self.counts)
 
     def buckets(self) -> tuple[list[tuple[str, float]], float]:
-        """Cumulative counts by upper bound, in the form that Prometheus expects, and the sum."""
+        """Returns the cumulative counts by upper bound, as Prometheus expects them, and the sum."""
         rows: list[tuple[str, float]] = []
         so_far = 0
         for bound, count in zip((*map(str, SECONDS), "+Inf"), self.counts, strict=True):

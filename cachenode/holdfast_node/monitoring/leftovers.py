@@ -9,7 +9,10 @@ from pathlib import Path
 
 
 class Leftovers:
-    """Only a stopped node can be reset, so the folders are searched for only once, at the start."""
+    """The folders that earlier resets left behind.
+
+    Only a stopped node can be reset, so they are searched for only once, at startup.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         data_dir = data_dir.absolute()

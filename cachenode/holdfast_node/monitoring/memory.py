@@ -1,4 +1,4 @@
-"""The memory of this process: how near it is to a limit, and its end when it gets no more.
+"""Measures how close this process is to its memory limits, and exits when memory runs out.
 
 At the limit of a control group the kernel kills the process. At the other limits an allocation fails, at any
 point of the program, and no state can be trusted afterwards.
@@ -23,12 +23,15 @@ from holdfast_node.monitoring.spare_cpu import control_groups
 log = logging.getLogger(__name__)
 
 EXIT_OUT_OF_MEMORY: Final = 71
-"""EX_OSERR of sysexits.h."""
+"""The exit status when memory runs out, which is EX_OSERR of sysexits.h."""
 PROBE_BYTES: Final = 256 << 20
-"""If the process can still get so much, a failed allocation was absurd, perhaps because of a request."""
+"""The size of the test allocation that shows whether memory is really exhausted.
+
+If it succeeds, the allocation that failed was absurdly large, perhaps because of a request.
+"""
 
 _NO_LIMIT: Final = 1 << 62
-"""Version 1 of control groups shows a higher number if there is none."""
+"""The threshold above which a cgroup v1 limit means "unlimited"."""
 T = TypeVar("T")
 
 
@@ -40,7 +43,10 @@ class Use(NamedTuple):
 
 
 def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
-    """Of machine, control groups, process and setting: the limit of which most is used. None: unknown."""
+    """Returns the limit with the highest utilization, or None if no limit is known.
+
+    The candidates are the limits of the machine, the control groups, the process and the configuration.
+    """
     found = _read(_of_setting(root, setting_bytes), _of_process(root), _of_machine(root), _of_groups(root))
     return max(found, key=lambda use: use.used_bytes / max(use.limit_bytes, 1), default=None)
 
@@ -48,10 +54,10 @@ def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
 def own_limit(
     root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1, least_bytes: int = 0
 ) -> Use | None:
-    """What this process uses, and the most that it may use. None: unknown.
+    """Returns this process's memory use and the most that it may use, or None if unknown.
 
-    Of a machine or a control group it may use what it has, and its share of what is free.
-    nodes: how many run on this host. least_bytes: other processes do not press the limit below this.
+    Under the limit of a machine or control group, the process may keep what it has, and shares what is free
+    with the host's other `nodes`. Other processes cannot push the limit below `least_bytes`.
     """
     found = _read(_of_setting(root, setting_bytes))
     for used, limit in _read(_of_process(root)):
@@ -67,17 +73,17 @@ def own_limit(
 
 
 def shared_limit_bytes(root: Path = Path("/")) -> int | None:
-    """The most that this process and its children may use together. None: unknown."""
+    """Returns the memory limit that this process shares with its children, or None if unknown."""
     return min((use.limit_bytes for use in _read(_of_machine(root), _of_groups(root))), default=None)
 
 
 def resident_bytes(root: Path = Path("/")) -> int:
-    """The resident memory of this process without mapped files; 0: unknown."""
+    """Returns the resident memory of this process without mapped files, or 0 if unknown."""
     return sum(_read(_resident(root)))
 
 
 def _read(*sources: Iterator[T]) -> list[T]:
-    """What the sources yield, as far as the system has their files."""
+    """Collects what the sources yield, ignoring sources whose files are missing or malformed."""
     found: list[T] = []
     for source in sources:
         with contextlib.suppress(OSError, ValueError, LookupError):
@@ -107,9 +113,10 @@ def _of_machine(root: Path) -> Iterator[Use]:
 
 
 def _of_groups(root: Path) -> Iterator[Use]:
-    """Memory counts if the kernel cannot drop it: cached files, names and inodes do not.
+    """Yields the memory use and limit of each of this process's control groups.
 
-    Source: cgroup-v2.rst and cgroup-v1/memory.rst in the kernel's Documentation/admin-guide.
+    Only memory that the kernel cannot reclaim counts, so cached files, names and inodes do not. Source:
+    cgroup-v2.rst and cgroup-v1/memory.rst in the kernel's Documentation/admin-guide.
     """
     is_lowest = True
     for group, version in control_groups(root, "memory"):
@@ -122,9 +129,10 @@ def _of_groups(root: Path) -> Iterator[Use]:
 
 
 def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[Use]:
-    """The memory.stat of the lowest group also has the limits of groups that a container does not see.
+    """Yields the memory use and limit of a version 1 control group, if it has a limit.
 
-    Kernel memory is left out: this version does not report how much of it can be dropped.
+    The memory.stat of the lowest group also reflects the limits of groups that a container cannot see. Kernel
+    memory is left out, because version 1 does not report how much of it is reclaimable.
     """
     limit = min(_limits(folder / "memory.limit_in_bytes"), default=_NO_LIMIT)
     if is_lowest or limit < _NO_LIMIT:
@@ -158,10 +166,10 @@ def _number(file: Path, name: str) -> int:
 
 
 def end_when_exhausted() -> None:
-    """From now on a lack of memory ends the process. Call it after the log is set up.
+    """Makes the process exit when it runs out of memory.
 
-    Whatever catches an unexpected exception logs it, also the event loop. So the log is the one
-    place that sees them all.
+    Call this after logging is set up. Everything that catches an unexpected exception logs it, including the
+    event loop, so a log handler is the one place that sees them all.
     """
     logging.getLogger().handlers.insert(0, _Watch())
     threading.excepthook = lambda failed: log.error("node.thread_failed", exc_info=failed.exc_value)

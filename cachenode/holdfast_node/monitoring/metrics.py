@@ -468,11 +468,14 @@ METRICS: tuple[Described, ...] = (
 )
 
 SAMPLES_A_PART = 24
-"""A part of the page ends with the metric that brings it to this many lines."""
+"""The number of lines after which a part of the page ends, once the current metric is complete."""
 SHARDS_A_STEP = 8
 MANY_FILES = 5000
 MANY_FILES_INTERVAL_S = 300
-"""Counting open files blocks the loop for 1 to 3 us each, so a node with many of them does it rarely."""
+"""How often open files are counted on a node that has many of them.
+
+Counting blocks the event loop for 1 to 3 us per file.
+"""
 _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
     *("token_expiry_timestamp_seconds", "findings", "build_info"),
@@ -541,15 +544,15 @@ class Facts(Protocol):
     """Gauges of the node, read when /metrics is requested. A value of None omits the sample."""
 
     def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
-        """(group, values by name). Names are those of METRICS without "holdfast_shard_"."""
+        """Returns each shard's group id and values, named as in `METRICS` without "holdfast_shard_"."""
         ...
 
     def node_figures(self) -> Mapping[str, float]:
-        """Values by name. Names are those of METRICS without "holdfast_"."""
+        """Returns the node's values, named as in `METRICS` without "holdfast_"."""
         ...
 
     def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
-        """(name, labels, value) of the metrics in _LABELLED."""
+        """Returns (name, labels, value) for each sample of the metrics in `_LABELLED`."""
         ...
 
 
@@ -593,11 +596,14 @@ class Metrics:
         self._facts = facts
 
     async def page(self) -> bytes:
-        """The page /metrics. The node serves calls while it is made."""
+        """Renders the /metrics page in slices, so that the node keeps serving calls."""
         return b"".join(await collect_in_slices(self.exposition()))
 
     def exposition(self) -> Iterator[bytes]:
-        """The page /metrics in parts, because all of it takes long. A step that only collects gives b''."""
+        """Yields the /metrics page in parts, because rendering all of it takes long.
+
+        A step that only collects values yields b''.
+        """
         batch: list[Metric] = []
         size = 0
         for family in self._families():
@@ -613,7 +619,7 @@ class Metrics:
         yield generate_latest(_Families(*batch))
 
     def _families(self) -> Iterator[Metric | None]:
-        """None: the end of a step that has collected statistics."""
+        """Yields all metric families, and None wherever the caller may pause the collection."""
         yield from self._process.collect()
         yield from self._counters()
         yield from self._histograms()

@@ -1,4 +1,4 @@
-"""What this node has done for each namespace, since it started or the namespace was created.
+"""Per-namespace traffic counters, kept since the node started or the namespace was created.
 
 Every event is counted on one node, so the sum over all nodes is the cluster's total:
 - an operation, with its bytes, its latency and its hit or miss, where a shard has answered it;
@@ -27,14 +27,14 @@ from holdfast_node.monitoring.read_sample import ReadSample
 from holdfast_node.namespace_limits import Limits
 
 ANSWERS: Final = frozenset((Reason.CONDITION_FAILED, Reason.PREVIOUS_NOT_KEPT))
-"""Errors of operations that were carried out."""
+"""The error reasons that mean the operation was executed, and so are not refusals."""
 _NO_REFUSALS: Final = ANSWERS | {Reason.NOT_LEADER, Reason.WRONG_SHARD}  # these name another node to ask
 # A refusal by a limit of the namespace names it in the `field` of its error.
 _LIMIT_BY_FIELD: Final = {f"limits.{name}": name for name in Limits._fields}
 MARK_S: Final = 5.0
 _MARKS: Final = 3
 SAMPLES_BYTES_MAX: Final = 32 * MIB
-"""Of all namespaces together."""
+"""The maximum total size of the samples of all namespaces."""
 
 
 @dataclass(slots=True)
@@ -42,11 +42,12 @@ class Counts:
     """The counters of one namespace.
 
     Attributes:
-        reads, writes: the latency of each operation, and thus their number.
-        read_bytes, write_bytes: of the results of reads, and of the requests of writes.
-        refusals: operations by reason and limit. The limit is '' if none of the namespace was the cause.
-        evictions_by_cause: see `cache.policy.eviction_cause`.
-        lease_reads: those of `reads` that a lease has served.
+        reads, writes: Latency histograms, which also give the number of operations.
+        read_bytes, write_bytes: The total size of read results, and of write requests.
+        refusals: Refused operations by reason and limit. The limit is '' unless a namespace limit was the
+            cause.
+        evictions_by_cause: Evicted keys by their `cache.policy.eviction_cause`.
+        lease_reads: The number of reads served under a lease.
     """
 
     reads: Histogram = field(default_factory=Histogram)
@@ -62,7 +63,6 @@ class Counts:
     lease_reads: int = 0
 
     def copy(self) -> Counts:
-        """The present values."""
         return Counts(
             self.reads.copy(), self.writes.copy(), self.read_bytes, self.write_bytes, self.hits, self.misses,
             self.evictions, self.expiries, self.refusals.copy(), self.evictions_by_cause.copy(),
@@ -74,9 +74,9 @@ class NamespaceTraffic(Counts):
     """The running counters of one namespace, and its sample.
 
     Attributes:
-        marks: the counts at the last few calls of `Namespaces.mark`, each with its monotonic time.
-        settings: those under which the sample was taken.
-        sample_free_at: the monotonic time from which the sample may be copied again.
+        marks: The counts at the last few calls of `Namespaces.mark`, each with its monotonic time.
+        settings: The namespace settings under which the sample was taken.
+        sample_free_at: The monotonic time from which the sample may be copied again.
     """
 
     __slots__ = ("marks", "sample", "sample_free_at", "settings")
@@ -109,13 +109,13 @@ class Namespaces:
         self._map = ShardMap(0, ())
 
     def of(self, name: str) -> NamespaceTraffic:
-        """The counters of a namespace. Those of an unknown one are never shown."""
+        """Returns a namespace's counters, or dummy counters that are never shown if it is unknown."""
         return self.by_name.get(name, self._unknown)
 
     def forget_replaced(self, shard_map: ShardMap) -> None:
-        """Forgets namespaces that may have been deleted and created again, in epochs that this node missed.
+        """Forgets namespaces that may have been deleted and recreated in epochs that this node missed.
 
-        They have none of their former groups. Call it before `follow`.
+        Such a namespace has none of its former groups. Call this before `follow`.
         """
         earlier, self._map = self._map, shard_map
         if shard_map.epoch > earlier.epoch + 1:
@@ -123,9 +123,10 @@ class Namespaces:
             self.by_name = {name: traffic for name, traffic in self.by_name.items() if name in kept}
 
     def follow(self, settings: Mapping[str, object], now: float) -> None:
-        """Adds the namespaces that are new, and forgets those that are not named.
+        """Adds counters for new namespaces, and forgets namespaces that are not in `settings`.
 
-        settings: of each, what decides its hit ratio. After a change its sample starts again.
+        `settings` holds whatever affects each namespace's hit ratio. A change restarts the namespace's
+        sample.
         """
         self.by_name = {name: self.by_name.get(name) or NamespaceTraffic(now) for name in settings}
         for name, traffic in self.by_name.items():
@@ -133,7 +134,10 @@ class Namespaces:
                 traffic.settings, traffic.sample = settings[name], ReadSample()
 
     def mark(self, now: float) -> None:
-        """Call every MARK_S. Notes the counts for recent rates, and trims the samples, the oldest first."""
+        """Records the current counts for computing rates, and trims the samples, oldest first.
+
+        Call this every `MARK_S` seconds.
+        """
         for traffic in self.by_name.values():
             traffic.marks.append((now, traffic.copy()))
         samples = [traffic.sample for traffic in self.by_name.values() if traffic.sample.size_bytes]

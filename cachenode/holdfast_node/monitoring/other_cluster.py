@@ -12,14 +12,18 @@ from collections.abc import Callable
 log = logging.getLogger(__name__)
 
 REPORT_AFTER_S = 2.0
-"""A shorter contact is no cluster: a new node that ends at its refusal, or a member with old metadata."""
+"""How long a contact must last before it is reported.
+
+A shorter contact is not another cluster. It is a new node that exits when refused, or a member with old
+metadata.
+"""
 FORGET_AFTER_S = 10.0
 CONTACTS_MAX = 64
 ADDRESS_CHARS_MAX = 300
 
 
 class OtherCluster:
-    """See the module docstring."""
+    """Recent contacts with nodes of another cluster that has the same name."""
 
     def __init__(self, name: str, now: Callable[[], float]) -> None:
         self._name = name
@@ -27,7 +31,7 @@ class OtherCluster:
         self._contacts: dict[tuple[str, int], tuple[float, float]] = {}  # address, process -> first, last
 
     def met(self, address: str, process: int) -> None:
-        """Records a contact, and logs an address that is reported from now on."""
+        """Records a contact, and logs an error if that adds to the reported addresses."""
         before, now, key = self.addresses(), self._now(), (address[:ADDRESS_CHARS_MAX], process)
         self._contacts = self._recent()
         if key in self._contacts or len(self._contacts) < CONTACTS_MAX:
@@ -40,12 +44,12 @@ class OtherCluster:
         return {key: times for key, times in self._contacts.items() if times[1] > oldest}
 
     def addresses(self) -> list[str]:
-        """Where the nodes of the other cluster are."""
+        """Returns the addresses of the other cluster's nodes."""
         recent = self._recent().items()
         return sorted({address for (address, _), (first, last) in recent if last - first >= REPORT_AFTER_S})
 
     def problems(self) -> list[str]:
-        """One sentence, or none."""
+        """Returns a warning about the other cluster, or an empty list if there is none."""
         addresses = ", ".join(self.addresses())
         problem = (
             f"two clusters are named {self._name!r}: the other one is at {addresses}. Clients may use either."

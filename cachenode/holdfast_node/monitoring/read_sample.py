@@ -2,7 +2,7 @@
 
 A key is in the sample if its fingerprint, a CRC-32, modulo MODULUS is below a threshold. So all nodes choose
 the same keys, and see each use of them. The threshold lets about KEYS keys of a full cache pass.
-The node only records. The command line simulates: holdfast_cli/namespace/simulation.py.
+The node only records. The command line runs the simulation (holdfast_cli/namespace/simulation.py).
 
 Invariants:
 - No key and no value is kept.
@@ -29,23 +29,26 @@ from holdfast_node.limits import KEY_OVERHEAD_BYTES, MIB
 
 KEYS: Final = 4000
 SHARD_KEYS_MIN: Final = 250
-"""A simulation of fewer keys proves little."""
+"""The minimum number of keys to sample per shard, because simulating fewer proves little."""
 MODULUS: Final = 65_521
-"""A prime. A CRC is linear, so its own bits are biased for keys that differ in a few digits."""
+"""The modulus of fingerprints.
+
+It is prime because a CRC is linear, so the CRC's own bits are biased for keys that differ in a few digits.
+"""
 BYTES_MAX: Final = 5 * MIB
 AGE_MS_MAX: Final = 24 * 3_600_000
 MINUTE_WORK_MAX: Final = 5_500_000
-"""Each key that is checked counts 1, and so does each byte that is recorded."""
+"""The work budget per minute, where each key checked and each byte recorded counts as 1."""
 CHUNK_WORK: Final = 80_000
-_OVERHEAD_BYTES: Final = 300  # of a chunk, and of each of its shards
+_OVERHEAD_BYTES: Final = 300  # per chunk, and per shard in it
 _MINUTE_MS: Final = 60_000
-_TTL_S_MAX: Final = 65_000  # a longer one does not fit an event, and counts as none
+_TTL_S_MAX: Final = 65_000  # a longer TTL does not fit into an event, and is recorded as no TTL
 
 EVENT: Final = struct.Struct("<IIHeII")
-"""See SampleChunk.events in placement.proto."""
+"""The binary layout of one event. See SampleChunk.events in placement.proto."""
 WRITE, REMOVAL, MISS, HIT = range(4)
 _Use = tuple[int, bytes, int, int]
-"""Kind, key, the size of the value (-1: not known), and the time to live in ms."""
+"""One use of a key: its kind, the key, the value's size (-1 if unknown), and the TTL in ms."""
 
 
 class Content(Protocol):
@@ -62,12 +65,12 @@ class Content(Protocol):
 
 
 def is_sampled(content: Content) -> bool:
-    """Whether a shard is full enough."""
+    """Returns whether a shard is full enough to be sampled."""
     return 0 < content.capacity_bytes <= 4 * content.byte_count
 
 
 class SampledShard(NamedTuple):
-    """A shard when a chunk first sampled it."""
+    """The state of a shard at the time a chunk first sampled it."""
 
     threshold: int
     keys: int
@@ -94,12 +97,12 @@ class Chunk:
 
 
 class ReadSample:
-    """See the module docstring.
+    """The recorded reads and writes of one namespace's sampled keys.
 
     Attributes:
-        chunks: the oldest first. The last one still grows.
-        size_bytes: of the others.
-        is_cut: older chunks were dropped.
+        chunks: The chunks, oldest first. The last one is still growing.
+        size_bytes: The size of all chunks except the last.
+        is_cut: Whether older chunks have been dropped.
     """
 
     def __init__(self) -> None:
@@ -114,7 +117,7 @@ class ReadSample:
         self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object],
         keys: int,
     ) -> None:  # fmt: skip
-        """Records reads that a shard has served. keys: how many they have looked up."""
+        """Records reads that a shard has served, which looked up `keys` keys in total."""
         if threshold := self._threshold(self._chunk_at(now_ms), group, content):
             self._record(group, content, now_ms, keys, _reads(ops, results, threshold))
 
@@ -133,7 +136,7 @@ class ReadSample:
             self._record(group, content, now_ms, row_count(ops), _writes(ops, results, threshold))
 
     def drop_oldest(self) -> int:
-        """Drops a chunk, of at least two, and returns its size."""
+        """Drops the oldest chunk and returns its size. There must be at least two chunks."""
         size_bytes = self.chunks.popleft().size_bytes
         self.size_bytes -= size_bytes
         self.is_cut = True
@@ -160,7 +163,7 @@ class ReadSample:
             self.drop_oldest()
 
     def _threshold(self, chunk: Chunk, group: int, content: Content) -> int:
-        """0: nothing is recorded."""
+        """Returns the shard's sampling threshold in this chunk, or 0 if the shard is not sampled."""
         if (known := chunk.shards.get(group)) is not None:
             return known.threshold
         if chunk.is_paused or not is_sampled(content):
@@ -174,7 +177,7 @@ class ReadSample:
         return threshold
 
     def _record(self, group: int, content: Content, now_ms: int, keys: int, uses: Iterable[_Use]) -> None:
-        """keys: how many are checked to find these uses."""
+        """Appends the uses to the current chunk, and charges the work of checking `keys` keys."""
         chunk = self.chunks[-1]
         before = len(chunk.events)
         at_ms = (now_ms - chunk.began_ms) & 0xFFFFFFFF
@@ -187,7 +190,10 @@ class ReadSample:
 
 
 def _sampled_rows(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, bytes]]:
-    """Positions and keys. Few are sampled, so finding them again costs less than counting all."""
+    """Yields the position and key of each sampled key.
+
+    Few keys are sampled, so searching for their positions is cheaper than enumerating all keys.
+    """
     at = -1
     for key in [key for key in keys if crc32(key) % MODULUS < threshold]:
         at = keys.index(key, at + 1)
@@ -196,7 +202,7 @@ def _sampled_rows(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, 
 
 def _reads(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iterator[_Use]:
     for op, result in zip(ops, results, strict=True):
-        # The key of columns is empty, and has the fingerprint 0.
+        # A columnar operation has an empty key, whose fingerprint of 0 always passes.
         if crc32(op.key) % MODULUS >= threshold or not isinstance(result, OpResult):
             continue
         if op.kind == GET:
@@ -209,7 +215,7 @@ def _reads(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iter
 
 
 def _writes(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iterator[_Use]:
-    """Deletes of ranges name no keys, and are left out."""
+    """Yields the successful writes of sampled keys. Range deletes name no keys, so they are skipped."""
     for at, op in enumerate(ops):
         if (
             crc32(op.key) % MODULUS >= threshold

@@ -20,17 +20,20 @@ _MOUNT = "sys/fs/cgroup"
 
 
 class SpareCpu:
-    """See the module docstring."""
+    """Measures the spare CPU time between successive calls of `percent`."""
 
     def __init__(self, root: Path = Path("/"), cpus: Collection[int] | None = None) -> None:
-        """Reads nothing yet. cpus: those that the process may run on; None: ask the system."""
+        """Creates a meter for the given CPUs, or by default for all that the process may use."""
         self._root = root
         self._cpus = cpus
         self._at = 0.0
         self._unused: dict[object, float] = {}
 
     def percent(self, now: float) -> int | None:
-        """Percent of one core since the last call. None: this is the first, or the system does not tell."""
+        """Returns the spare CPU since the last call, as a percentage of one core.
+
+        Returns None on the first call, or if the system does not provide the numbers.
+        """
         before, seconds = self._unused, now - self._at
         self._at = now
         try:
@@ -43,7 +46,7 @@ class SpareCpu:
         return max(0, round(100 * min(self._unused[key] - before[key] for key in before) / seconds))
 
     def _idle(self) -> tuple[object, float]:
-        """The CPUs of this process, and their idle seconds so far."""
+        """Returns the names of this process's CPUs, and their total idle seconds so far."""
         names = frozenset(f"cpu{number}" for number in self._cpus or operating_system.usable_cpus())
         lines = (self._root / "proc/stat").read_text().splitlines()
         rows = (line.split() for line in lines if line.startswith("cpu"))
@@ -51,14 +54,16 @@ class SpareCpu:
         return names, ticks / os.sysconf("SC_CLK_TCK")
 
     def _quotas(self, now: float) -> Iterator[tuple[object, float]]:
-        """Each control group with a quota, and a count of seconds that grows by its unused quota."""
+        """Yields each control group that has a quota, with a counter of its unused CPU seconds."""
         for group, version, cores in _cpu_quotas(self._root):
             with contextlib.suppress(FileNotFoundError):
                 yield (group, cores), cores * now - _used_s(self._root / _MOUNT, group, version)
 
 
 def machine_id(root: Path = Path("/")) -> str:
-    """Equal for all processes and containers that share one kernel, until it boots again. '': unknown.
+    """Returns an id that all processes and containers on one kernel share until it reboots.
+
+    Returns '' if the id is unknown.
 
     Source: boot_id in the kernel's Documentation/admin-guide/sysctl/kernel.rst.
     """
@@ -69,7 +74,7 @@ def machine_id(root: Path = Path("/")) -> str:
 
 
 def quota_cores(root: Path = Path("/")) -> float | None:
-    """The lowest CPU quota of the control groups of this process, in cores. None: none is known."""
+    """Returns the lowest CPU quota of this process's control groups in cores, or None."""
     try:
         return min((cores for *_, cores in _cpu_quotas(root)), default=None)
     except (OSError, ValueError):
@@ -77,7 +82,7 @@ def quota_cores(root: Path = Path("/")) -> float | None:
 
 
 def control_groups(root: Path, controller: str) -> Iterator[tuple[PurePosixPath, int]]:
-    """The control groups of this process and those above them, each with its version."""
+    """Yields this process's control groups and their ancestors, each with its cgroup version."""
     with contextlib.suppress(FileNotFoundError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
@@ -88,9 +93,10 @@ def control_groups(root: Path, controller: str) -> Iterator[tuple[PurePosixPath,
 
 
 def _cpu_quotas(root: Path) -> Iterator[tuple[PurePosixPath, int, float]]:
-    """Each control group with a quota, its version, and the cores that it allows."""
+    """Yields each control group that has a quota, with its version and the cores that it allows."""
     for group, version in control_groups(root, "cpu"):
-        # Absent: the group has no CPU controller, or is not mounted under this name in a container.
+        # The files are missing if the group has no CPU controller, or a container mounts it under another
+        # name.
         with contextlib.suppress(FileNotFoundError):
             if version == 1:
                 folder = root / _MOUNT / "cpu" / group
@@ -103,7 +109,7 @@ def _cpu_quotas(root: Path) -> Iterator[tuple[PurePosixPath, int, float]]:
 
 
 def _used_s(mount: Path, group: PurePosixPath, version: int) -> float:
-    """The CPU seconds that a control group has used."""
+    """Returns the CPU seconds that a control group has used."""
     if version == 1:
         return int((mount / "cpuacct" / group / "cpuacct.usage").read_text()) / 1e9
     counts = dict(line.split() for line in (mount / group / "cpu.stat").read_text().splitlines())

@@ -12,7 +12,7 @@ from typing import Final
 WINDOW_S: Final = 10.0
 SHARE_MAX: Final = 0.5
 STALL_S_MAX: Final = 1.0
-"""A longer stall counts as this much, so that one pause of the process is no finding."""
+"""The most that one stall counts for, so that a single pause does not raise a finding."""
 
 
 class Starvation:
@@ -22,10 +22,10 @@ class Starvation:
         self._monotonic = monotonic
         self._cpu_seconds = cpu_seconds
         self._cpu = cpu_seconds()
-        self._waits: deque[tuple[float, float]] = deque()  # when each has ended, and its seconds
+        self._waits: deque[tuple[float, float]] = deque()  # (end time, duration in seconds)
 
     def note_stall(self, seconds: float) -> None:
-        """A timer has come so much too late."""
+        """Records that a timer fired `seconds` late."""
         before, self._cpu = self._cpu, self._cpu_seconds()
         if (waited_s := seconds - (self._cpu - before)) > 0:
             self._waits.append((self._monotonic(), min(waited_s, STALL_S_MAX)))

@@ -24,20 +24,26 @@ from holdfast_raft.consensus.group import Group
 log = logging.getLogger(__name__)
 
 MARK: Final = "restarted"
-"""An empty file in the data directory. Its time is that of the last such end."""
+"""The name of an empty file whose mtime is when the node last exited for a stopped replica."""
 AGAIN_S: Final = 3600.0
 CHECK_S: Final = 1.0
 FIRST_CHECKS, FURTHER_CHECKS = 2, 5
-"""The first member ends after this many checks in a row have found it safe. Each further one waits longer."""
+"""How many checks in a row must find it safe to exit.
+
+The first member of the group needs `FIRST_CHECKS`, and each later member needs `FURTHER_CHECKS` more.
+"""
 
 
 class StoppedReplicas:
-    """Decides when a node with a stopped replica ends."""
+    """Decides when a node with a stopped replica exits."""
 
     def __init__(
         self, node: int, groups: Mapping[int, Group], is_connected: Callable[[int], bool], folder: Path
     ) -> None:
-        """groups: the replicas of this node; read again at each check. folder: its data directory."""
+        """Creates the monitor for the node whose data directory is `folder`.
+
+        `groups` holds the node's replicas, and is read again at each check.
+        """
         self._node = node
         self._groups = groups
         self._is_connected = is_connected
@@ -46,7 +52,7 @@ class StoppedReplicas:
         self._safe_checks = 0
 
     async def wait_for_restart(self, stopping: asyncio.Event) -> str:
-        """Returns why the process must end. '': it is stopping for another reason."""
+        """Waits until the process must exit and returns why, or returns '' once `stopping` is set."""
         while not stopping.is_set():
             if why := self.check():
                 log.error("node.replica_stopped: %s", why)
@@ -55,7 +61,7 @@ class StoppedReplicas:
         return ""
 
     def check(self) -> str:
-        """Call it every CHECK_S. Returns why the process must end now; '': it continues."""
+        """Returns why the process must exit now, or '' if it continues. Call this every `CHECK_S`."""
         groups = self._groups.values()
         stopped = next((group for group in groups if group.stopped and group.id not in self._staying), None)
         if stopped is None:
@@ -77,7 +83,11 @@ class StoppedReplicas:
         return False
 
     def _can_spare_this_node(self, group: Group) -> bool:
-        """A group of one or two never could, and one that does not serve loses nothing."""
+        """Returns whether the group allows this node to restart now.
+
+        Normally the group must keep a majority without the node. A group of one or two never could, and a
+        group that is not serving loses nothing, so neither blocks the restart.
+        """
         if group.stopped or len(group.members) < 3 or not group.has_quorum():
             return True
         others = sum(self._is_connected(member) for member in group.members if member != self._node)

@@ -23,7 +23,7 @@ COLLECT_EVERY_S: Final = 0.25
 MIDDLE_AFTER_S: Final = 0.0005
 FULL_EVERY_S_MIN: Final = 60.0
 FULL_REST: Final = 3000
-"""After a full collection, the next waits at least this many times as long as it took."""
+"""The minimum interval between full collections, as a multiple of the last one's duration."""
 _YOUNG, _MIDDLE, _OLD = range(3)
 
 
@@ -31,9 +31,9 @@ class YoungGarbage:
     """Collects the youngest generation regularly, and the others when they are due."""
 
     def __init__(self, cpu_seconds: Callable[[], float]) -> None:
-        """cpu_seconds: returns the CPU time of the calling thread."""
+        """Creates the collector. `cpu_seconds` returns the CPU time of the calling thread."""
         self._cpu_seconds = cpu_seconds
-        self._young_s = 0.0  # of the young collections since the last middle one
+        self._young_s = 0.0  # time spent in young collections since the last middle one
         self._until_full_s = FULL_EVERY_S_MIN
 
     async def run(self) -> None:
@@ -43,7 +43,7 @@ class YoungGarbage:
             self.collect()
 
     def collect(self) -> None:
-        """Does nothing while the collector is disabled, as it is during the start."""
+        """Collects the generation that is due, unless the collector is disabled, as it is at startup."""
         if not gc.isenabled():
             return
         self._until_full_s -= COLLECT_EVERY_S

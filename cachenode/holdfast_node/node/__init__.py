@@ -1,1 +1,1 @@
-"""One node below its services: its replicas, its part in placement, how keys and nodes are found."""
+"""The layer below a node's services: its replicas, its part in placement, and routing."""

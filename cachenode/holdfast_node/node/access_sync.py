@@ -35,20 +35,29 @@ log = logging.getLogger(__name__)
 POLL_S = 0.5
 DOUBTING_POLL_S = 0.1
 SPREAD_S = 1.0
-"""How long a change waits for the nodes. So a node must notice a pause, or a silence, of this length."""
+"""How long a change waits for the nodes to store it.
+
+A node must therefore notice any pause or silence of this length.
+"""
 DOUBT_S = 4.0
-"""Several elections, and less than the timeout of a command."""
+"""How long a node waits for its copy to be confirmed before it serves anyway.
+
+This covers several elections, and is less than the timeout of a command.
+"""
 _AGE_S_MAX = 1e9
 _NO_POLL = AccessPoll(0, 0, asked_us=1)
 
 
 def stored_table(directory: DataDirectory) -> AccessTable | None:
-    """The copy that the last run has stored. None: access control may be on, but is not known."""
+    """Loads the access table that the last run stored.
+
+    Returns None if access control may be on but the table is missing or damaged.
+    """
     data = directory.saved_access()
     if data is None:
         return AccessTable() if directory.stored_level < ACCESS_LEVEL else None
     with contextlib.suppress(zlib.error, node_messages.UnreadableMessage):
-        found = node_messages.decode(zlib.decompress(data))  # zlib also checks a sum
+        found = node_messages.decode(zlib.decompress(data))  # zlib also verifies a checksum
         if isinstance(found, AccessUpdate):
             return AccessTable(found.version, found.rows)
     log.warning(
@@ -58,27 +67,27 @@ def stored_table(directory: DataDirectory) -> AccessTable | None:
 
 
 def store_table(directory: DataDirectory, table: AccessTable) -> None:
-    """Raises OSError."""
+    """Stores the access table durably, or raises OSError."""
     data = node_messages.encode(AccessUpdate(0, table.version, table.rows))
     directory.save_access(zlib.compress(data, 1))
 
 
 class AccessSync:
-    """See the module docstring."""
+    """Keeps this node's copy of the access table current, and answers other nodes' polls."""
 
     def __init__(self, core: NodeCore, gate: Gate, directory: DataDirectory, *, has_tls: bool) -> None:
-        """has_tls: without it, there are no permissions or certificates to doubt."""
+        """Attaches to the node's core. Without TLS, there are no permissions or certificates to doubt."""
         self._core = core
         self._gate = gate
         self._directory = directory
         self._stored = self._version if directory.saved_access() is not None else 0
-        self._polls: dict[int, AccessPoll] = {}  # the latest of each node
+        self._polls: dict[int, AccessPoll] = {}  # each node's latest poll
         self._polled = asyncio.Event()
         self._unstored = asyncio.Event()
         core.receive_access = self._receive
         core.metadata_listeners.add(self._poll)
         self._has_tls = has_tls
-        self._doubted_at = math.inf  # since when it waits for a proof; inf: it does not
+        self._doubted_at = math.inf  # when the wait for confirmation began, or inf if not waiting
         self._patience_s = 0.0
         self._has_given_up = False  # the placement group is out of reach, so a pause changes nothing
         self._doubt()
@@ -113,7 +122,10 @@ class AccessSync:
 
     @property
     def _can_miss(self) -> bool:
-        """Without a copy, the node serves no call anyway."""
+        """Whether this node could serve calls after missing a change of permissions.
+
+        A node without a copy of the table serves no calls anyway.
+        """
         return self._has_tls and self._directory.stored_level >= ACCESS_LEVEL and bool(self._version)
 
     def _doubt(self) -> None:
@@ -122,13 +134,17 @@ class AccessSync:
             self._gate.trust_until(-math.inf)
 
     def _trust(self) -> None:
-        """Until the next poll is so late that a change may have stopped waiting for this node."""
+        """Trusts the copy until the next poll is so late that a change may have been missed."""
         can_miss = self._can_miss and not self._has_given_up
         self._doubted_at = math.inf
         self._gate.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
 
     def _review_doubt(self, asked_s: float) -> None:
-        """Counts polls, not seconds: a pause of this process proves nothing about the placement group."""
+        """Starts, ends or times out the doubt in the copy after a polling interval.
+
+        The timeout counts polls rather than elapsed time, because a pause of this process proves nothing
+        about the placement group.
+        """
         gate = self._gate
         if gate.awaits_leader:
             self._patience_s -= asked_s
@@ -146,7 +162,10 @@ class AccessSync:
             self._trust()
 
     def met(self, node: int) -> None:
-        """A peer has connected. Its shards may bring data from after a revocation that this node lacks."""
+        """Polls when a peer connects, and doubts the copy if the connection ends a partition.
+
+        The peer's shards may bring data written after a revocation that this node has missed.
+        """
         core, members = self._core, self._core.addresses.placement
         reached = sum(each in (node, core.node) or core.driver.is_connected(each) for each in members)
         if self._is_unheard and node in members and 2 * reached > len(members):
@@ -154,9 +173,9 @@ class AccessSync:
         self._poll()
 
     def _confirmed(self, when: float) -> None:
-        """The copy had every change that was committed at this time."""
+        """Records that the copy contained every change that was committed at time `when`."""
         self._gate.heard_at = max(self._gate.heard_at, when)
-        is_recent = system.monotonic() - when <= SPREAD_S  # or the answer has waited through a pause
+        is_recent = system.monotonic() - when <= SPREAD_S  # an older answer may have sat through a pause
         if is_recent and (when >= self._doubted_at or self._has_given_up):
             self._has_given_up = False
             self._trust()
@@ -206,7 +225,8 @@ class AccessSync:
             if is_new:
                 before = gate.table if message.base else AccessTable()
                 gate.use(AccessTable(message.version, before.changed(message.rows).rows))
-            # A leader of an earlier release names no poll. One from before a reboot may lie in the future.
+            # A leader of an earlier release echoes no poll time. A time from before a reboot may lie in the
+            # future.
             self._confirmed(min(now, message.asked_us / 1e6 or now) - message.age_ms / 1000)
             if is_new:
                 self._tell_others(sender, message)
@@ -216,13 +236,20 @@ class AccessSync:
     # ---- for other nodes ----
 
     def version_of(self, node: int) -> int | None:
-        """The version that a member has last reported. None: it does not poll this node. node 0: unknown."""
+        """Returns the table version that a member last reported, or None if it does not poll this node.
+
+        A `node` of 0 stands for an unknown node.
+        """
         if node and self._core.node not in self._core.addresses.placement:
             return None
         return self._polls.get(node, _NO_POLL).version
 
     def _tell_others(self, sender: int, update: AccessUpdate) -> None:
-        """A link may be stalled unnoticed. On it, the change must come before the entries that follow."""
+        """Relays an update to the other nodes.
+
+        A link may be stalled without anyone noticing, and the update must arrive on it before the entries
+        that follow.
+        """
         for node in {each.id for each in self._core.addresses.nodes()} - {sender, self._core.node}:
             if self._polls.get(node, _NO_POLL).is_unheard:
                 self._pass_on(node)
@@ -232,7 +259,7 @@ class AccessSync:
     def _answer(self, node: int, poll: AccessPoll) -> None:
         controller = self._core.controller
         if controller is not None and controller.leads and controller.replica.group.has_quorum():
-            if poll.is_unheard:  # it may end a doubt, and this node may have been deposed a moment ago
+            if poll.is_unheard:  # the answer may end a doubt, and this leader may just have been deposed
                 controller.replica.barrier(SPREAD_S, partial(self._after_barrier, node, poll))
             else:
                 self._send_update(node, poll.asked_us)
@@ -244,7 +271,7 @@ class AccessSync:
             asyncio.get_running_loop().call_soon(self._send_update, node, poll.asked_us)
 
     def _pass_on(self, node: int) -> None:
-        """Sends this node's copy, with the age of its proof."""
+        """Sends this node's copy to a peer, with the time since it was last confirmed."""
         poll, table = self._polls[node], self._gate.table
         has_news = self._version > poll.version > 0 or self._gate.hears_leader  # a first copy must be current
         if node != self._core.node and self._version >= max(poll.version, 1) and has_news:
@@ -266,12 +293,12 @@ class AccessSync:
             self._core.send(node, AccessUpdate(base, table.version, rows, asked_us))
 
     def behind(self, version: int) -> list[int]:
-        """The nodes that have not reported that they have stored this version."""
+        """Returns the nodes that have not yet reported storing this version."""
         nodes = (node.id for node in self._core.addresses.nodes())
         return [node for node in nodes if node not in self._polls or self._polls[node].stored < version]
 
     async def spread(self, version: int, within_s: float) -> list[int]:
-        """Sends a change to all nodes, and waits for those that are connected. Returns `behind`."""
+        """Sends a change to all nodes, waits for the connected ones, and returns those still behind."""
         core = self._core
         for node in self.behind(version):
             self._send_update(node, self._polls.get(node, _NO_POLL).asked_us)

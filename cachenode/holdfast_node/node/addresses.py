@@ -1,16 +1,16 @@
-"""The addresses of all nodes and the location of the placement group, as far as this node knows them.
+"""The addresses of all nodes and the location of the placement group, as this node knows them.
 
-Starts with the configuration, or with the metadata that the last run saved. Then it follows the metadata of
-the placement group. Where that group moved is also learned from the Seal of a replica here. Node ids are
-never reused, so an outdated address is at worst unreachable; it never belongs to another node.
+The address book starts from the configuration, or from the metadata that the last run saved, and then follows
+the placement group's metadata. The Seal of a local replica can also reveal where that group has moved. Node
+ids are never reused, so an outdated address is at worst unreachable; it never belongs to another node.
 
 When a node restarts at a new address, other nodes learn it from the node itself or from their configuration,
 before the placement group does. Such an address holds until the placement group publishes a new one.
 
-Invariant: the location never goes back to an earlier placement group, however late its nodes arrive here.
-Each move of the placement group gives it a higher id.
+The location never goes back to an earlier placement group, however late a message about it arrives. Each move
+gives the placement group a higher id.
 
-Not here: whether a node is up (the transport knows), which shards it has (shard_routing.py).
+The transport knows whether a node is up, and shard_routing.py knows which shards it has.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class Move(NamedTuple):
     """A node whose address differs from the one that the placement group publishes.
 
     Attributes:
-        before: the published address; '': the one that the first metadata will contain.
-        now: the real address.
+        before: The published address, or '' for whichever address the first metadata will contain.
+        now: The real address.
     """
 
     before: str
@@ -44,17 +44,21 @@ class Move(NamedTuple):
 
 
 class AddressBook:
-    """See the module docstring."""
+    """The published node addresses, corrected by moves that are not published yet."""
 
     def __init__(
         self, nodes: Iterable[NodeMetadata], placement: Iterable[int], placement_group: int = 0
     ) -> None:
-        """placement: the nodes of the placement group, whose id is `placement_group` (0: unknown)."""
+        """Creates the address book.
+
+        `placement` lists the nodes of the placement group, and `placement_group` is its id, or 0 if that is
+        unknown.
+        """
         self._nodes = {node.id: node for node in nodes}
         self._moves: dict[int, Move] = {}
         self._own = (0, "")
         self.peer_ports: dict[int, int] = {}
-        """By node: its peer port as configured here or reported by itself. Overrides the published one."""
+        """Each node's configured or self-reported peer port, which overrides the published one."""
         self.placement = tuple(placement)
         self.placement_group = placement_group
 
@@ -63,16 +67,15 @@ class AddressBook:
         return f"<AddressBook nodes {sorted(self._nodes)}, placement {group} on {self.placement}>"
 
     def nodes(self) -> list[NodeMetadata]:
-        """Every node, by id."""
+        """Returns all nodes, sorted by id."""
         return [self._corrected(self._nodes[number]) for number in sorted(self._nodes)]
 
     def get(self, node: int) -> NodeMetadata | None:
-        """One node."""
         known = self._nodes.get(node)
         return known and self._corrected(known)
 
     def address(self, node: int) -> str:
-        """The gRPC address of a node; '': unknown."""
+        """Returns a node's gRPC address, or '' if it is unknown."""
         known = self.get(node)
         return known.address if known is not None else ""
 
@@ -81,15 +84,15 @@ class AddressBook:
         return node if move is None else node._replace(address=move.now)
 
     def replicas_of(self, nodes: Sequence[int]) -> tuple[Replica, ...]:
-        """The replicas of a map entry: node ids with their addresses."""
+        """Pairs node ids with their addresses, to form the replicas of a map entry."""
         return tuple(Replica(node, self.address(node)) for node in nodes)
 
     def peers_of(self, node: int) -> dict[int, str]:
-        """Addresses of all other nodes."""
+        """Returns the addresses of all nodes except `node`."""
         return {other.id: other.address for other in self.nodes() if other.id != node}
 
     def peer_addresses(self) -> dict[int, str]:
-        """Where each node accepts other nodes."""
+        """Returns the address at which each node accepts connections from other nodes."""
         return {n.id: peer_address(n.address, self.peer_ports.get(n.id, n.peer_port)) for n in self.nodes()}
 
     def set_peer_address(self, node: int, address: str) -> None:
@@ -100,7 +103,7 @@ class AddressBook:
                 self.peer_ports[node] = 0 if address == peer_address(self.address(node)) else port
 
     def corrected(self, shard_map: ShardMap) -> ShardMap:
-        """The published map, with the addresses that the placement group does not know yet."""
+        """Returns the map updated with addresses that the placement group does not know yet."""
         if not self._moves:
             return shard_map
         return ShardMap(
@@ -112,7 +115,7 @@ class AddressBook:
         )
 
     def has_moved(self, node: int) -> bool:
-        """Whether the placement group publishes an outdated address for the node."""
+        """Returns whether the placement group publishes an outdated address for the node."""
         return node in self._moves and self._moves[node].before != ""
 
     def serve_at(self, node: int, address: str) -> None:
@@ -162,10 +165,9 @@ class AddressBook:
 
 
 def load_metadata(directory: DataDirectory, config: Config) -> tuple[ClusterMetadata | None, dict[int, Move]]:
-    """The metadata that the last run saved, corrected by newer addresses in the configuration; and those
-    moves.
+    """Loads the metadata that the last run saved, and applies newer configured addresses to it.
 
-    An unreadable file counts as absent.
+    Returns the metadata, or None if the file is missing or unreadable, together with the address changes.
     """
     data = directory.hints.read(METADATA)
     try:
@@ -184,10 +186,10 @@ def load_metadata(directory: DataDirectory, config: Config) -> tuple[ClusterMeta
 def configured_moves(
     metadata: ClusterMetadata, config: Config, published: Mapping[int, str]
 ) -> dict[int, Move]:
-    """The nodes whose address in the configuration changed after `metadata` was saved, by id.
+    """Returns the nodes whose configured address changed after `metadata` was saved, by id.
 
-    published: configured addresses that the cluster already knew. They are older than the metadata, except
-    for this node itself, for which the configuration is always right.
+    `published` holds the configured addresses that the cluster already knew. They are older than the
+    metadata, except for this node's own address, for which the configuration is always right.
     """
     configured = {
         entry.id: entry.address for entry in config.nodes if published.get(entry.id) != entry.address

@@ -1,4 +1,4 @@
-"""The data directory: which node it belongs to, and that only one process uses it.
+"""The data directory, which records the node that owns it and is locked by one process.
 
     LOCK             locked with flock while the process runs; contains its pid
     node.json        cluster, node, incarnation, the initial shards, whether their replicas were created;
@@ -65,7 +65,7 @@ ACCESS = "access.table"
 RECOVERY = "recovery"
 REMOVED = "removed"
 FORMAT = 1
-"""Of members.json, and of node.json at feature level 0."""
+"""The format version of members.json, and of node.json at feature level 0."""
 RESTORE_OR_RESET = (
     "restore it from a backup of this directory. If there is none, `holdfast node reset` sets the directory"
     " aside, and the node can join again as a new one"
@@ -86,7 +86,7 @@ class SecondProcessError(DirectoryRefusedError):
     """Another process runs with this node's identity."""
 
     def __init__(self, why: str, address: str, path: Path) -> None:
-        """why: names the other process. address, path: of this process."""
+        """Builds the message from `why`, which names the other process, and our own address and path."""
         super().__init__(
             f"{why}. This process, at {address} with the data directory {path}, stops. If the directory is"
             " a copy, use it only while the original is stopped. To add a node, start it with `seeds`"
@@ -98,7 +98,7 @@ class OutdatedError(DirectoryRefusedError):
     """The directory is an older copy: the cluster has newer data."""
 
     def __init__(self, node: int, address: str, path: Path) -> None:
-        """node, address: of the node that proves it. path: this node's directory."""
+        """Builds the message from the peer that proves the copy outdated, and our directory's path."""
         super().__init__(
             f"data directory {path} is an older copy: node {node} at {address} joined the cluster after the"
             " copy was made, and has met this node since. Start this node from its newest data directory. To"
@@ -107,7 +107,7 @@ class OutdatedError(DirectoryRefusedError):
 
 
 class RemovedError(DirectoryRefusedError):
-    """The directory is that of a node which its cluster has removed or replaced."""
+    """The directory belongs to a node that its cluster has removed or replaced."""
 
     def __init__(self, node: int, path: Path) -> None:
         super().__init__(
@@ -121,7 +121,7 @@ class ClusterExistsError(DirectoryRefusedError):
     """This node was to bootstrap a cluster, but one of that name has had a node with its id."""
 
     def __init__(self, address: str, directory: DataDirectory) -> None:
-        """address: of the node that proves it."""
+        """Builds the message. `address` is the peer that proves that the cluster exists."""
         name, node, _ = directory.identity
         reset = "" if directory.is_new else f"run `holdfast node reset --data {directory.path}` and "
         super().__init__(
@@ -142,7 +142,10 @@ class Identity(NamedTuple):
 
 
 class Founding(NamedTuple):
-    """How a new node bootstraps its cluster. It is stored, because a crash may come before it has done so."""
+    """The options with which a new node bootstraps its cluster.
+
+    They are stored because the node may crash before the bootstrap is complete.
+    """
 
     for_restore: bool = False
     with_rights: bool = False
@@ -167,7 +170,7 @@ class DataDirectory:
 
     @property
     def is_blank(self) -> bool:
-        """Whether it is one of several first nodes and has met none of the others. Then it has no data."""
+        """Whether the node is one of several initial nodes and has met no other, so it has no data."""
         has_peers = any(len(nodes) > 1 for *_, nodes in self._document["shape"])
         return has_peers and not self._members and self.hints.read(METADATA) is None
 
@@ -191,11 +194,11 @@ class DataDirectory:
 
     @property
     def wal_id(self) -> str:
-        """Id of the WAL that contains the first replicas; '': none yet."""
+        """The id of the WAL that contains the first replicas, or '' if there is none yet."""
         return str(self._document.get("wal", ""))
 
     def check_wal(self, disk: Disk, replay: Replay) -> None:
-        """Raises LogShortened unless this is the node's own WAL, with all that it held. For `Wal.open`."""
+        """Checks for `Wal.open` that the WAL is this node's and is complete, or raises LogShortened."""
         if self.has_replicas and not replay.wal_id:
             raise LogShortened(f"the WAL is lost: {self.path} has no segment of it")
         if self.has_replicas and replay.wal_id.hex() != self.wal_id:
@@ -208,11 +211,14 @@ class DataDirectory:
 
     @property
     def founding(self) -> Founding:
-        """What `open` was given when it made the node."""
+        """The bootstrap options that `open` was given when it created the node."""
         return Founding(**self._document.get("founding", {}))
 
     def mark_removed(self) -> RemovedError:
-        """Stores durably that the node was removed. If the disk refuses, its peers tell it again."""
+        """Durably records that the node was removed, and returns the error to raise.
+
+        If the write fails, the node's peers will tell it again.
+        """
         try:
             replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
         except OSError as problem:
@@ -220,7 +226,7 @@ class DataDirectory:
         return RemovedError(self.identity.node, self.path)
 
     def _update(self, level: int = 0, **changes: Any) -> None:
-        """Changes node.json, from any thread. level: the lowest `stored_level` afterwards."""
+        """Updates node.json, and raises `stored_level` to at least `level`. Safe in any thread."""
         with self._updating:
             document = {**self._document, **changes, "format": FORMAT + max(level, self.stored_level)}
             if document != self._document:
@@ -239,13 +245,13 @@ class DataDirectory:
 
     @property
     def cluster_incarnation(self) -> int:
-        """0: the cluster is new, and this node has not heard from its placement group yet."""
+        """The cluster's incarnation, or 0 until this new node has heard from the placement group."""
         return int(self._document.get("cluster_incarnation", FIRST_INCARNATION))
 
     def store_level(self, level: int, *, is_active: bool = False) -> None:
-        """Raises `stored_level` durably, and `active_level` too if is_active. May run in a thread.
+        """Durably increases `stored_level`, and also `active_level` if `is_active` is set.
 
-        If the disk refuses, it logs why and the levels stay.
+        If the write fails, the error is logged and the levels stay as they were. This may run in a thread.
         """
         active = {"active_level": max(level, self.active_level)} if is_active else {}
         try:
@@ -262,7 +268,10 @@ class DataDirectory:
 
     @staticmethod
     def peek(path: Path) -> Identity | None:
-        """The owner of a directory; None: it has none yet. Raises DirectoryRefusedError if it is damaged."""
+        """Returns the node that owns a directory, or None if there is none yet.
+
+        Raises DirectoryRefusedError if the directory is damaged.
+        """
         document = _read(path / NODE)
         try:
             return None if document is None else _identity(document)
@@ -271,7 +280,7 @@ class DataDirectory:
 
     @staticmethod
     def peek_metadata(path: Path) -> bytes | None:
-        """The cluster metadata that the node received last; None: none yet."""
+        """Returns the cluster metadata that the node received last, or None if there is none."""
         try:
             return (path / METADATA).read_bytes()
         except FileNotFoundError:
@@ -279,18 +288,18 @@ class DataDirectory:
 
     @staticmethod
     def peek_shape(path: Path) -> Any:
-        """The initial shards of a directory's node, see `shape_of`. Empty: it has joined."""
+        """Returns the stored initial shards (see `shape_of`), which are empty for a node that joined."""
         return (_read(path / NODE) or {}).get("shape")
 
     @staticmethod
     def peek_founding(path: Path) -> Founding | None:
-        """None: the directory has no node yet."""
+        """Returns the stored bootstrap options, or None if the directory has no node yet."""
         document = _read(path / NODE)
         return None if document is None else Founding(**document.get("founding", {}))
 
     @staticmethod
     def restore_metadata(path: Path) -> bool:
-        """Replaces metadata that a power failure has damaged by its copy. False: there is none."""
+        """Restores metadata damaged by a power failure from its copy, and returns whether one exists."""
         try:
             replace_durably(path / METADATA, (path / METADATA_COPY).read_bytes())
         except FileNotFoundError:
@@ -298,11 +307,14 @@ class DataDirectory:
         return True
 
     def copy_metadata(self, metadata: bytes) -> None:
-        """Stores it durably, for a node whose configuration lists no ids. Raises OSError. For a thread."""
+        """Stores a durable copy of the metadata, for a node whose configuration lists no ids.
+
+        Call this in a thread. Raises OSError.
+        """
         replace_durably(self._to_change(METADATA_COPY), metadata)
 
     def saved_access(self) -> bytes | None:
-        """What `save_access` wrote last; None: nothing yet."""
+        """Returns what `save_access` wrote last, or None if it has written nothing."""
         try:
             return (self.path / ACCESS).read_bytes()
         except FileNotFoundError:
@@ -313,7 +325,7 @@ class DataDirectory:
         replace_durably(self._to_change(ACCESS), table)
 
     def saved_recovery(self) -> bytes:
-        """What `save_recovery` wrote last; empty: nothing yet."""
+        """Returns what `save_recovery` wrote last, or b"" if it has written nothing."""
         try:
             return (self.path / RECOVERY).read_bytes()
         except FileNotFoundError:
@@ -325,14 +337,20 @@ class DataDirectory:
         replace_durably(self._to_change(RECOVERY), attempt)
 
     def store_record(self, name: str, data: bytes | None) -> None:
-        """Replaces a file of status/events durably, or removes it. Raises OSError. For another thread."""
+        """Durably replaces a file of status/events, or removes it if `data` is None.
+
+        Call this in a thread. Raises OSError.
+        """
         if data is None:
             self._to_change(name).unlink(missing_ok=True)
         else:
             replace_durably(self._to_change(name), data)
 
     def date_record(self, name: str, ms: int) -> None:
-        """Sets the time of such a file, without a sync. Raises OSError. For another thread."""
+        """Sets the modification time of a file of status/events, without syncing.
+
+        Call this in a thread. Raises OSError.
+        """
         os.utime(self._to_change(name), ns=(ms * 1_000_000,) * 2)
 
     @classmethod
@@ -343,17 +361,17 @@ class DataDirectory:
         """Locks the directory and checks that it belongs to this node of this cluster.
 
         Args:
-            path: the directory.
-            cluster_id: the cluster the configuration names.
-            node: the node it names.
-            shape: the shards it names, see `shape_of`; must equal those of the first start.
-            init: turn an empty directory into a new node.
-            incarnation: of a new node; 0: a random one is made.
-            level: the feature level of a new node.
-            founding: how a new node bootstraps its cluster.
+            path: The data directory.
+            cluster_id: The cluster that the configuration names.
+            node: The node that the configuration names.
+            shape: The configured shards (see `shape_of`), which must be the same as at the first start.
+            init: Whether to turn an empty directory into a new node.
+            incarnation: The incarnation of a new node, or 0 for a random one.
+            level: The feature level of a new node.
+            founding: How a new node bootstraps its cluster.
 
         Raises:
-            DirectoryRefusedError: it cannot be used.
+            DirectoryRefusedError: The directory cannot be used.
         """
         try:
             if init:
@@ -377,7 +395,7 @@ class DataDirectory:
         return directory
 
     def admit(self, node: int, incarnation: int) -> bool:
-        """Whether the peer is the one first met under that id. Stores a new peer durably first."""
+        """Returns whether a peer is the one first met under its id, durably recording a new peer first."""
         known = self._members.get(node)
         if known is not None:
             return known == incarnation
@@ -397,11 +415,11 @@ class DataDirectory:
         return True
 
     def incarnation_of(self, node: int) -> int:
-        """The incarnation under which a peer was first met; 0: never met."""
+        """Returns the incarnation with which a peer was first met, or 0 if it was never met."""
         return self._members.get(node, 0)
 
     def close(self) -> None:
-        """Frees the lock. Idempotent."""
+        """Releases the lock, if it is still held."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -420,7 +438,10 @@ class DataDirectory:
 
 
 def shape_of(shards: ShardMap) -> list[Any]:
-    """The initial shards as JSON: ranges, groups and nodes. They must not change after the first start."""
+    """Returns the ranges, groups and nodes of the initial shards in JSON form.
+
+    They must not change after the first start.
+    """
     return [
         [s.namespace, s.range.start.hex(), s.range.end.hex(), s.group, [r.node for r in s.replicas]]
         for s in shards.shards
@@ -428,7 +449,7 @@ def shape_of(shards: ShardMap) -> list[Any]:
 
 
 def _remedy(path: Path, problem: OSError) -> str:
-    """Advice for a directory or file that cannot be opened; '': none."""
+    """Returns advice for a directory or file that cannot be opened, or '' if there is none."""
     if isinstance(problem, FileNotFoundError):
         return (
             ". Is its disk mounted, and `data_dir` right? --init is only for a node that never had data."
@@ -466,7 +487,7 @@ def _identity(document: dict[str, Any]) -> Identity:
 
 
 def _keep_private(path: Path) -> None:
-    """Takes all access to the directory from other users."""
+    """Removes other users' access to the directory."""
     mode = path.stat().st_mode
     try:
         if mode & 0o077:
@@ -513,14 +534,14 @@ def _check_identity(
 
 
 def _own_entries(path: Path) -> list[Path]:
-    """What a node has put into its directory. `processes` and `node reset` have their folders there too."""
+    """Lists the node's own files, without the folders that `processes` and `node reset` create."""
     apart = {*path.glob("process-[0-9]*"), *path.glob("reset-[0-9]*")}
     entries = {*path.iterdir()} - apart if path.exists() else ()
     return sorted(entry for entry in entries if entry.name not in _HARMLESS)
 
 
 def check_new(path: Path) -> None:
-    """Raises DirectoryRefusedError unless a new node can be made here. Changes nothing."""
+    """Checks that a new node could be created here, and raises DirectoryRefusedError if not."""
     nearest = next(folder for folder in (path, *path.absolute().parents) if os.path.lexists(folder))
     if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
         raise DirectoryRefusedError(
@@ -534,13 +555,13 @@ def check_new(path: Path) -> None:
 
 
 def check_not_removed(path: Path) -> None:
-    """Raises RemovedError after `DataDirectory.mark_removed`."""
+    """Raises RemovedError if the directory's node has been marked as removed."""
     if os.path.lexists(path / REMOVED) and (known := DataDirectory.peek(path)):
         raise RemovedError(known.node, path)
 
 
 def new_incarnation() -> int:
-    """A random id for a new data directory; never 0."""
+    """Returns a random, nonzero id for a new data directory."""
     return int.from_bytes(system.random_bytes(8), "big") | 1
 
 

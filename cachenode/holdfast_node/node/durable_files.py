@@ -13,7 +13,7 @@ TEMPORARY: Final = ".new"
 
 
 def replace_durably(file: Path, data: bytes) -> None:
-    """Raises OSError, and then leaves no temporary file."""
+    """Replaces a file atomically and durably. A failed write raises OSError and leaves no temporary file."""
     temporary = file.with_name(file.name + TEMPORARY)
     try:
         temporary.touch(mode=0o600)

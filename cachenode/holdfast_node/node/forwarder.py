@@ -34,7 +34,7 @@ HEALTH_TIMEOUT_S: Final = 0.5
 
 
 class _Secret(ApiToken):
-    """Takes the place of a client's API token."""
+    """The secret with which a node authenticates, in place of a client's API token."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -43,29 +43,31 @@ class _Secret(ApiToken):
 
 
 class Forwarder(Channels):
-    """See the module docstring."""
+    """A pool of channels on which this node calls other nodes, for itself or for a client."""
 
     def __init__(
         self, credentials: Callable[[], Credentials] | None = None, channels: ChannelFactory | None = None
     ) -> None:
-        """credentials: returns the node's present ones; None: it dials in plaintext.
+        """Creates the pool, with a new secret.
 
-        channels: makes the channel to an address; by default one of grpcio.
+        Args:
+            credentials: Returns the node's current TLS credentials. If None, the node connects in plaintext.
+            channels: Creates the channel to an address. The default uses grpcio.
         """
         self._secret = _Secret()
         super().__init__(credentials, self._secret, factory=channels or GrpcioChannel)
         self.proof = hashlib.sha256(self._secret.text.encode()).digest()
-        """For the hello: other nodes recognise the calls of this one by it."""
+        """The hash of the secret, sent in the hello so that peers can recognise this node's calls."""
 
     def direct_opening(self, _: str) -> bytes:
         return OPENING + f"{NODE_KEY} {self._secret.text}".encode()
 
     def metadata(self) -> Metadata:
-        """The headers of a call that this node makes for itself."""
+        """Returns the headers for a call that this node makes on its own behalf."""
         return self._secret.metadata()
 
     def forwarding(self, caller: str) -> Metadata:
-        """The headers of a call that this node forwards. caller: see `Caller.forwarded`."""
+        """Returns the headers for a call forwarded on behalf of `caller` (see `Caller.forwarded`)."""
         who, _, evidence = caller.partition(" ")
         return (FORWARDED_KEY, "1"), (NODE_KEY, self._secret.text), (FOR_KEY, who), (WITH_KEY, evidence)
 
@@ -79,9 +81,9 @@ class Forwarder(Channels):
         is_write: bool = False,
         server_name: str | None = None,
     ) -> Any:
-        """One attempt at the unary method that takes this request. Raises HoldfastError.
+        """Calls the unary method that takes this request, without retrying. Raises HoldfastError.
 
-        metadata: by default, the node calls for itself. server_name: see `channel`.
+        Without `metadata`, the node calls on its own behalf. `server_name` is passed to `channel`.
         """
         rpc = rpc_of(request)
         channel = self.channel(address, server_name)
@@ -105,7 +107,7 @@ class Forwarder(Channels):
             return await ask(refusal.leader, timeout_s=timeout_s)
 
     async def lives(self, address: str, timeout_s: float = HEALTH_TIMEOUT_S) -> bool:
-        """Whether the node at this address answers a health check, if only by a refusal.
+        """Returns whether the node at this address answers a health check, even with a refusal.
 
         Callers check this before they send a change that must not be sent twice. A suspended process could
         apply the change much later.

@@ -1,4 +1,4 @@
-"""A node's channels to other nodes. They are grpcio's, which a node can afford: it owns its process.
+"""A node's channels to other nodes. They use grpcio, which a node can afford because it owns its process.
 
 grpcio looks names up itself, and retries a failed lookup only after minutes. So a channel is also replaced
 when it fails to reach a host name. While lookups are slow or fail, a channel that has to connect gets the
@@ -33,7 +33,7 @@ from holdfast_raft.platform import operating_system
 
 HEALTH: Final = "/grpc.health.v1.Health/Check"
 LOOKUP_S: Final = 1.0
-"""A channel that fails to reach a host name is replaced at this age."""
+"""The age at which a channel that fails to reach a host name is replaced."""
 TRIAL_S: Final = 10.0
 _OPTIONS: Final = {
     "grpc.enable_http_proxy": 0,  # proxy variables are meant for the web: a proxy would see the data
@@ -78,7 +78,10 @@ class GrpcioChannel:
         return self._has_name and is_old and state is ChannelConnectivity.TRANSIENT_FAILURE
 
     async def diagnose(self) -> str:
-        """Grpcio keeps its TLS error to itself, so the SDK's channel makes one attempt."""
+        """Returns why the channel cannot connect, or '' if no cause is known.
+
+        grpcio hides its TLS error, so this makes one attempt with the SDK's channel.
+        """
         if self._channel.get_state() is not ChannelConnectivity.TRANSIENT_FAILURE:
             return ""
         channel = self._new_python_channel()
@@ -117,7 +120,11 @@ class GrpcioChannel:
         raise TransportError(StatusCode.UNAVAILABLE, _CLOSED)
 
     async def _raise_cause(self, metadata: Metadata) -> None:
-        """Only a call learns why the channel has failed. This one is harmless if it has just recovered."""
+        """Raises the error that made the channel fail.
+
+        grpcio reveals the cause only to a call. This sends a health check, which is harmless if the channel
+        has just recovered.
+        """
         try:
             with self.converting_errors():
                 await self._channel.unary_unary(HEALTH)(b"", metadata=metadata)
@@ -171,7 +178,7 @@ class _Stream:
 
 
 def options_of(patience: Patience) -> dict[str, int | str]:
-    """The options of a channel that waits so long for its peer."""
+    """Returns grpcio's channel options for the given timeouts."""
     return {
         **_OPTIONS,
         "grpc.keepalive_time_ms": round(1000 * patience.silence_s),
@@ -200,9 +207,10 @@ def _open(
 
 
 def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
-    """Why grpcio cannot connect with these files; empty if it can. Blocks. Raises OSError if unsure.
+    """Tries a handshake with these certificates, and returns why grpcio fails, or '' if it works.
 
-    The ports use OpenSSL, but calls use grpcio, whose BoringSSL rejects some chains that OpenSSL accepts.
+    The ports use OpenSSL, but outgoing calls use grpcio, whose BoringSSL rejects some chains that OpenSSL
+    accepts. This function blocks, and raises OSError if the trial is inconclusive.
     """
     name = f"holdfast-{secrets.token_hex(8)}"
     credentials = grpc.ssl_channel_credentials(pem.ca, pem.key, pem.cert)

@@ -45,34 +45,38 @@ class HintsByNode(Protocol):
 
 
 class Hints:
-    """The hints in the directory `path`. to_change: gives the path at which a file may be written."""
+    """Reads and writes the hint files in the directory `path`.
+
+    Args:
+        to_change: Returns the path at which a file may be written.
+    """
 
     def __init__(self, path: Path, to_change: Callable[[str], Path]) -> None:
         self._path = path
         self._to_change = to_change
         self._waiting: dict[str, bytes] = {}
         self.disk: DiskSupervisor | None = None
-        """Set once the node runs."""
+        """The disk supervisor, which is set once the node is running."""
 
     def read(self, name: str) -> bytes | None:
-        """None: nothing was written yet. Raises OSError."""
+        """Returns a file's content, or None if it does not exist. Raises OSError."""
         try:
             return (self._path / name).read_bytes()
         except FileNotFoundError:
             return None
 
     def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]:
-        """What `write_by_node` wrote last. A file that cannot be read counts as empty."""
+        """Returns what `write_by_node` wrote last, treating an unreadable file as empty."""
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
             return {int(node): kind(value) for node, value in json.loads(self.read(name) or b"{}").items()}
         return {}
 
     def write_by_node(self, name: str, values: Mapping[int, object]) -> None:
-        """As `write`, for one JSON value for each node."""
+        """Replaces a file with a JSON object that has one value per node."""
         self.write(name, json.dumps(values).encode() + b"\n")
 
     def write(self, name: str, data: bytes) -> None:
-        """Replaces a file. Raises OSError, and then leaves no temporary file."""
+        """Replaces a file. A failed write raises OSError and leaves no temporary file."""
         if name in self._waiting:
             self._waiting[name] = data
         elif self.disk is not None and self.disk.is_lagging:

@@ -1,6 +1,6 @@
-"""The cluster at its first start, from configuration. Equal on every node.
+"""Derives a new cluster's initial state from the configuration, identically on every node.
 
-How it changes later: placement/.
+Later changes are made in placement/.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
 @dataclass(frozen=True, slots=True)
 class InitialCluster:
-    """See the module docstring.
+    """The state of a cluster at its first start.
 
     Attributes:
-        metadata: the first shards, nodes and namespaces, and the nodes of the placement group.
-        bootstrap: the placement group's first command; None on a node that joins an existing cluster.
+        metadata: The first shards, nodes and namespaces, and the nodes of the placement group.
+        bootstrap: The placement group's first command, or None on a node that joins an existing cluster.
     """
 
     metadata: ClusterMetadata
@@ -40,16 +40,16 @@ class InitialCluster:
 
 
 def as_founded(config: Config) -> Config:
-    """The configuration whose first map is the one that the cluster was bootstrapped with, or will be."""
+    """Adjusts the configuration to yield the first map with which the cluster is bootstrapped."""
     founding = DataDirectory.peek_founding(config.data_dir)
     addresses = addresses_to_spread_over(config) if founding is None else tuple(founding.spread_over)
     return replace(config, spread_over=addresses)
 
 
 def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:
-    """The initial cluster of a configuration; empty for a node that joins.
+    """Builds the initial cluster for a configuration, which is empty for a joining node.
 
-    level, incarnation: what the cluster starts with if this node is the first to lead the placement group.
+    The cluster starts with `level` and `incarnation` if this node is the first to lead the placement group.
     """
     if config.join:
         return InitialCluster(ClusterMetadata(ShardMap(0, ()), (), ()), None)
@@ -83,7 +83,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
 
 
 def bootstrap(config: Config) -> Bootstrap:
-    """The first command of the placement group."""
+    """Builds the first command of the placement group."""
     rows = tuple(
         ShardRow(
             shard.group,

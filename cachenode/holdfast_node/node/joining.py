@@ -45,7 +45,7 @@ from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 log = logging.getLogger(__name__)
 
 PATIENCE_S = 10.0
-"""For a node to start, or for the placement group to elect a leader."""
+"""How long a join waits for a node to start, or for the placement group to elect a leader."""
 TIMEOUT_S = 5.0
 CONFIRM_PAUSE_S: Final = 0.2
 UNCONFIRMED: Final = "confirms_address"
@@ -71,12 +71,22 @@ async def settle(
     new: int = 0,
     open_port: Callable[[], None] | None = None,
 ) -> tuple[Config, Joined | None]:
-    """Returns the configuration with cluster and node id, and the cluster's answer if it had to be asked.
+    """Joins the cluster if necessary, and fills the cluster id and node id into the configuration.
 
-    connect: makes the channels, if they are needed. check: raises if a new node could not start, and returns
-    the ids that its certificate permits; none: any. new: the incarnation of a new node, for a caller that
-    tries again. open_port: lets the cluster confirm that the address leads to this incarnation.
-    Raises JoinRefusedError, DirectoryRefusedError.
+    Args:
+        config: The configuration to complete.
+        connect: Creates the channels, if they are needed.
+        check: Raises if a new node could not start. Returns the ids that its certificate permits, or no ids
+            if it permits any.
+        new: The incarnation of a new node, for a caller that retries.
+        open_port: Lets the cluster confirm that the address leads to this incarnation.
+
+    Returns:
+        The configuration, and the cluster's response or None if the cluster was not asked.
+
+    Raises:
+        JoinRefusedError: The node cannot join.
+        DirectoryRefusedError: The data directory cannot be used.
     """
     if not config.join:
         return config, None
@@ -115,7 +125,11 @@ def _check_cluster(config: Config, found: str) -> None:
 
 
 def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) -> str:
-    """Refuses a node that was removed: it would get a new id, and replace the node at its address."""
+    """Returns the address that the cluster has stored for this node.
+
+    Raises JoinRefusedError if the node was removed, because it would get a new id and replace the node at its
+    address.
+    """
     kept = {node.incarnation: node.address for node in nodes if node.incarnation}
     if kept and incarnation not in kept:
         raise JoinRefusedError(
@@ -126,7 +140,7 @@ def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) ->
 
 
 def has_news(path: Path) -> bool:
-    """Whether the data directory contains the addresses of the other nodes."""
+    """Returns whether the data directory contains the addresses of the other nodes."""
     data = DataDirectory.peek_metadata(path)
     try:
         return data is not None and isinstance(node_messages.decode(data), ClusterMetadata)
@@ -143,12 +157,11 @@ async def _ask(
     *,
     is_known: bool,
 ) -> pb.JoinClusterResponse:
-    """Sends JoinCluster until it is answered. is_known: the node has an id and only needs the others'
-    addresses.
+    """Sends JoinCluster until it is answered.
 
-    Such a node sends the address that the cluster has stored for it, not its own. Its directory may be a copy
-    of another node's, which the peers have not refused yet. A new address is announced later
-    (moved_nodes.py).
+    With `is_known`, the node already has an id and needs only the other nodes' addresses. It then sends the
+    address that the cluster has stored for it instead of its own, because its directory may be a copy of
+    another node's that the peers have not refused yet. A new address is announced later (moved_nodes.py).
     """
     request = pb.JoinClusterRequest(
         address=config.advertise,
@@ -202,7 +215,10 @@ async def _ask(
 async def _until_confirmed(
     join: Callable[[], Awaitable[pb.JoinClusterResponse]], open_port: Callable[[], None] | None
 ) -> pb.JoinClusterResponse:
-    """Opens the port only when nothing else is in the way, because clients would prefer it to the members."""
+    """Retries the join until the placement leader has confirmed this node's address.
+
+    The port is opened only when nothing else blocks the join, because clients would prefer it to the members.
+    """
     deadline = system.monotonic() + PATIENCE_S
     while True:
         try:

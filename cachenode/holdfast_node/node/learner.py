@@ -1,6 +1,7 @@
-"""The state machine of a copy: applies the source's entries until the source is sealed.
+"""The state machine of a copy, which applies the source's entries until the source is sealed.
 
-How entries and snapshots arrive: holdfast_raft.node.copy_receiver. What the state becomes: local_replicas.py.
+holdfast_raft.node.copy_receiver delivers the entries and snapshots, and local_replicas.py turns the state
+into a replica.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ from holdfast_node.raft_group import BuilderAdapter
 
 
 class LearnerStateMachine:
-    """See the module docstring. A holdfast_raft.state_machine.StateMachine."""
+    """A holdfast_raft.state_machine.StateMachine that applies entries but serves no requests."""
 
     def __init__(self, state: ReplicaState) -> None:
-        """state: empty, of the source's kind."""
+        """Wraps an empty state of the same kind as the source's."""
         self.state = state
 
     def state_position(self, index: int, term: int) -> tuple[int, int]:
-        """The log position of a state restored from a snapshot at (index, term).
+        """Returns the log position of a state restored from a snapshot at (index, term).
 
         A sealed state does not change any more, so its position is that of its Seal.
         """

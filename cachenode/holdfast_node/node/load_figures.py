@@ -1,9 +1,9 @@
-"""Measures how busy this node and its shards are. Placement balances and splits by these statistics.
+"""Measures how busy this node and its shards are.
 
-A shard keeps the first key of each recent frame as a sample of its load, SAMPLES of them (shard/shard.py).
-From the samples come the key that halves the load, and a hot key: one that takes most of the load alone.
+A shard samples its load by keeping the first key of each of its last SAMPLES frames (shard/shard.py). The
+samples yield the key that halves the load, or a hot key, which takes most of the load on its own.
 
-What follows from the statistics: placement/policies/planner.py.
+placement/policies/planner.py uses these stats to balance and split shards.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from weakref import WeakKeyDictionary
 from holdfast_node.shard.shard import Shard
 
 HOT_SHARE = 0.5
-"""A key with more than this share of the samples is hot. No split spreads its load."""
+"""The share of the samples above which a key is hot. No split can spread such a key's load."""
 SAMPLES_MIN = 100
 REFRESH_EVERY = 2.0
 """Seconds for which the statistics of a shard are reused."""
 CHANGE_SHARE = 0.1
-"""The middle is found again sooner if the number or the size of the keys has changed by more than this."""
+"""The relative change in key count or size above which the middle key is recomputed early."""
 
 
 class LoadFigures:
-    """See the module docstring. An agent.Figures."""
+    """Provides the load stats that the placement agent reports."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class LoadFigures:
         spare_cpu: Callable[[float], int | None],
         cpu_seconds: Callable[[], float],
     ) -> None:
-        """spare_cpu: is given the time, and returns the spare CPU since its last call."""
+        """Starts measuring. `spare_cpu` takes the time and returns the spare CPU since its last call."""
         self._spare_cpu = spare_cpu
         self._monotonic = monotonic
         self._cpu_seconds = cpu_seconds
@@ -46,12 +46,12 @@ class LoadFigures:
         self._cached: WeakKeyDictionary[Shard, tuple[float, int, int, dict[str, Any]]] = WeakKeyDictionary()
 
     def busy_percent(self) -> int:
-        """Load of the node's loop, which uses one core, over the last second or so."""
+        """Returns the event loop's use of its one core over about the last second."""
         self._measure()
         return self._busy
 
     def spare_cpu_percent(self) -> int | None:
-        """How much more of a core the node could have got in the same time; None: unknown."""
+        """Returns how much more of a core the node could have used lately, or None if unknown."""
         self._measure()
         return self._spare
 
@@ -64,7 +64,7 @@ class LoadFigures:
             self._spare = self._spare_cpu(now)
 
     def shard_load(self, shard: Shard) -> dict[str, Any]:
-        """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
+        """Returns operations_per_s, middle, middle_by_load and hot_key for a shard led by this node."""
         now, keys, size = self._monotonic(), shard.state.key_count, shard.state.byte_count
         known = self._cached.get(shard)
         if known is not None and now - known[0] < REFRESH_EVERY:
@@ -90,7 +90,7 @@ class LoadFigures:
 
 
 def _halves(shard: Shard) -> tuple[bytes, bytes]:
-    """The key that halves the load, and the hot key; b'': there is none."""
+    """Returns the key that halves the load and the hot key, with b'' for one that does not exist."""
     samples = sorted(shard.sampled)
     if len(samples) < SAMPLES_MIN:
         return b"", b""

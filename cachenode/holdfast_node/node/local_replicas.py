@@ -18,7 +18,7 @@ Invariants:
 - Whether a namespace is hashed, and how, is fixed in the descriptor: it comes from the order or from the
   source.
 
-Callback style on the node's loop thread: no asyncio, so the simulator runs the same code.
+The code uses callbacks on the node's loop thread instead of asyncio, so that the simulator can run it too.
 When to seal, copy or retire is decided in placement/controller.py.
 """
 
@@ -56,7 +56,7 @@ class ReplicaOwner(Protocol):
     """Makes the state machines of replicas and follows what happens to them: the node's core."""
 
     def make_replica(self, entry: MapEntry, state: ReplicaState | None) -> LocalReplica:
-        """Makes a state machine for the entry. state: what it starts with; None: nothing."""
+        """Creates the state machine for a map entry, starting from `state` or empty if it is None."""
         ...
 
     def replica_added(self, replica: LocalReplica) -> None: ...
@@ -66,22 +66,21 @@ class ReplicaOwner(Protocol):
         ...
 
     def replicas_changed(self) -> None:
-        """Something that a report contains has changed."""
+        """Handles a change that affects the node's report to the placement leader."""
         ...
 
 
 class LocalReplicas:
-    """See the module docstring.
+    """Manages the life cycle of this node's replicas.
 
     Attributes:
-        replicas: by group.
-        copies: unfinished copies of this process, by the group they will become.
-        waiting: descriptors of replicas that were created before the restart and wait for the state of their
-            sources.
+        replicas: The open replicas, by group.
+        copies: The unfinished copies of this process, by the group that they will become.
+        waiting: The descriptors of replicas that were created before the restart and are waiting for the
+            state of their sources.
     """
 
     def __init__(self, node: int, driver: Driver, addresses: AddressBook, owner: ReplicaOwner) -> None:
-        """Opens nothing yet."""
         self._node = node
         self._driver = driver
         self._addresses = addresses
@@ -90,8 +89,8 @@ class LocalReplicas:
         self.copies: dict[int, Copy] = {}
         self.waiting: dict[int, ReplicaDescriptor] = {}
         self.bound_memory: Callable[[Shard], None] = lambda _: None
-        """Is given each new shard before its first turn. Set by process/memory_keeper.py."""
-        # Created by this process; the creation record is not on disk yet.
+        """A hook that limits each new shard's memory before its first turn; see process/memory_keeper.py."""
+        # The groups that this process has created, but whose creation record is not on disk yet.
         self._unsynced: set[int] = set()
 
     def __repr__(self) -> str:
@@ -136,7 +135,7 @@ class LocalReplicas:
         return descriptor if descriptor.replicas else descriptor._replace(replicas=created.members)
 
     def _is_independent(self, group: int) -> bool:
-        """Whether the files of the replica are enough to open it."""
+        """Returns whether the replica can be opened from its own files alone."""
         created = self._driver.creation_record(group)
         assert created is not None, f"group {group} is known"
         return created.base_index <= 1 or self._driver.store.latest(group) is not None
@@ -175,7 +174,8 @@ class LocalReplicas:
     def create_from(self, entry: MapEntry, state: ReplicaState | None) -> int:
         """Creates a replica without sources, and returns the LSN of its creation record.
 
-        state: None: empty. Otherwise its snapshot at FIRST_POSITION must be on disk.
+        The replica starts empty if `state` is None. Otherwise the state's snapshot at `FIRST_POSITION` must
+        already be on disk.
         """
         members = tuple(replica.node for replica in entry.replicas)
         about = node_messages.encode_descriptor(
@@ -291,7 +291,7 @@ class LocalReplicas:
     # ---- removal ---------------------------------------------------------------------------------------
 
     def has_own_snapshot(self, group: int) -> bool:
-        """Whether the replica could be opened after a restart without the files of its sources."""
+        """Returns whether the replica could be opened after a restart without its sources' files."""
         return group in self.replicas and group not in self._unsynced and self._is_independent(group)
 
     def snapshot(self, group: int) -> None:
@@ -305,7 +305,7 @@ class LocalReplicas:
         return self._driver.close_group(group)
 
     def retire(self, group: int) -> str:
-        """Removes a replica. Returns why it does not; '': it is removed."""
+        """Removes a replica and returns '', or returns why it cannot be removed yet."""
         replica = self.replicas.get(group)
         if replica is None:
             return ""
@@ -341,7 +341,10 @@ class LocalReplicas:
         return MapEntry(descriptor.namespace, keys, group, 0, replicas, 0, descriptor.units)
 
     def _target_entries(self, entry: MapEntry, sealed: Sealed) -> list[MapEntry]:
-        """The targets as map entries. They keep the source's epoch, as no map with them is published yet."""
+        """Returns a Seal's targets as map entries.
+
+        They keep the source's epoch, because no map that contains them has been published yet.
+        """
         return [
             entry._replace(
                 range=KeyRange(target.start, target.end),
@@ -366,7 +369,7 @@ class LocalReplicas:
     def _serve(self, replica: LocalReplica, group: Group) -> None:
         self.replicas[group.id] = replica
         self._owner.replica_added(replica)
-        group.is_vital = not isinstance(replica, Shard)  # it deletes namespaces
+        group.is_vital = not isinstance(replica, Shard)  # the placement group is needed to delete namespaces
         replica.bind(group, self._driver)
         if isinstance(replica, Shard):
             self.bound_memory(replica)
@@ -378,7 +381,7 @@ class LocalReplicas:
 
 
 def _state_of_target(sources: Sequence[LocalReplica], target: Target) -> ReplicaState:
-    """The state that the target starts with. sources: sealed, in key order."""
+    """Builds a target's initial state from its sealed sources, which must be in key order."""
     if len(sources) == 1:
         return sources[0].state.cut(target.start, target.end, sources[0].entry.group)
     states = [replica.state for replica in sources if isinstance(replica, Shard)]
@@ -392,7 +395,7 @@ def _is_sealed_by(replica: LocalReplica, plan: int) -> bool:
 
 
 def _seal_position(replica: LocalReplica) -> tuple[int, int]:
-    """The log position, (index, term), of the replica's Seal."""
+    """Returns the index and term of the replica's Seal."""
     sealed = replica.state.sealed
     assert sealed is not None, "the replica is sealed"
     return sealed.index, sealed.term

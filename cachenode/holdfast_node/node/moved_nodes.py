@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 TIMEOUT_S = 5.0
 PAUSE_S = 0.5
 PAUSE_LAST_S = 10.0
-"""Limits of the interval between checks. It doubles while nothing changes."""
+"""The longest interval between checks. The interval doubles while nothing changes."""
 
 
 class AddressUpdates:
@@ -47,16 +47,10 @@ class AddressUpdates:
         moved: Callable[[int, str], None],
         level: Callable[[], int],
     ) -> None:
-        """Does nothing yet.
+        """Creates the updater, which does nothing until `run` is called.
 
-        Args:
-            config: of this node.
-            incarnation: of its data directory.
-            book: what it knows of the others.
-            channels: to the nodes.
-            is_connected: whether a peer is.
-            moved: called with the new address of a peer.
-            level: the active feature level.
+        `incarnation` identifies this node's data directory. `moved` receives a peer's id and its new address,
+        and `level` returns the active feature level.
         """
         self._config = config
         self._incarnation = incarnation
@@ -69,7 +63,7 @@ class AddressUpdates:
         self._last_refusal = ""
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Announces this node's address and looks for missing peers as needed, until cancelled."""
         pause, before = PAUSE_S, None
         while True:
             await asyncio.sleep(pause)
@@ -86,17 +80,17 @@ class AddressUpdates:
                 log.exception("node.whereabouts_failed")
 
     def _has_moved(self) -> bool:
-        """Whether the placement group publishes an outdated address or peer port for this node."""
+        """Returns whether the placement group publishes an outdated address or peer port for this node."""
         published = self._book.get(self._config.node)
         has_other_port = published is not None and published.peer_port != self._peer_port()
         return has_other_port or self._book.has_moved(self._config.node)
 
     def _peer_port(self) -> int:
-        """The peer port to publish. At level 0 the placement group stores none."""
+        """Returns the peer port to publish, or 0 at level 0, where the placement group stores none."""
         return self._config.advertised_peer_port if self._level() else 0
 
     def _missing(self) -> frozenset[int]:
-        """Peers that this node is not connected to."""
+        """Returns the peers that this node is not connected to."""
         peers = self._book.peers_of(self._config.node)
         return frozenset(peer for peer in peers if not self._is_connected(peer))
 
@@ -135,7 +129,10 @@ class AddressUpdates:
                     self._moved(node.id, node.address)
 
     async def _ask(self, address: str, request: Any, *, logs_refusals: bool = False) -> Any:
-        """Returns the answer, or None. logs_refusals: log each new reason of a refusal once."""
+        """Sends a request and returns the response, or None if the call fails.
+
+        With `logs_refusals`, each new reason for a failure is logged once.
+        """
         host = split_address("advertise", self._config.advertise)[0] if address == self._itself else None
         try:
             return await self._channels.ask(address, request, TIMEOUT_S, server_name=host)

@@ -13,7 +13,7 @@ Invariants:
 - At most one placement controller runs here: for the replica of the newest placement group. Each move of that
   group creates a group with a higher id. Callers read `controller` each time instead of keeping it.
 
-Callback style on the node's loop thread: no asyncio.
+The code uses callbacks on the node's loop thread instead of asyncio.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ from holdfast_node.quotas.slices.ledger import SliceLedger
 from holdfast_node.shard.shard import Shard
 
 CONTROL_BYTES_MAX = 64 << 10
-"""Larger messages take the bulk lane."""
+"""The size above which a message takes the bulk lane."""
 
 
 class NodeProcess(Protocol):
     """What a core needs of the process around it: the server, or a simulated node."""
 
     def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
-        """Makes the state machine of a shard. state: what it starts with; None: nothing."""
+        """Creates a shard's state machine, starting from `state` or empty if it is None."""
         ...
 
     def save_metadata(self, metadata: ClusterMetadata) -> None:
@@ -64,14 +64,15 @@ class NodeProcess(Protocol):
         ...
 
     def peers_changed(self) -> None:
-        """The address book may have other nodes or addresses."""
+        """Handles a possible change of the nodes or addresses in the address book."""
         ...
 
 
 class NodeCore:
-    """See the module docstring. After construction: `create_initial_replicas` or `open`, then `start`.
+    """Connects a node's replicas, routing, address book and placement agent.
 
-    Implements local_replicas.ReplicaOwner and placement_agent.MessageReceiver.
+    After construction, call `create_initial_replicas` or `open`, and then `start`. The class implements
+    local_replicas.ReplicaOwner and placement_agent.MessageReceiver.
     """
 
     def __init__(
@@ -87,18 +88,18 @@ class NodeCore:
         figures: Figures,
         levels: LevelStore,
     ) -> None:
-        """Makes no replica yet.
+        """Wires up the core, without creating any replica yet.
 
         Args:
-            process: the process around it.
-            node: this node's id.
-            incarnation: of its data directory.
-            driver: its driver, not started.
-            clock: its clock.
-            initial: the cluster as configuration describes its first start.
-            saved_metadata: what `process.save_metadata` stored last; None: nothing yet.
-            figures: the node's load.
-            levels: its data directory.
+            process: The server or simulated node around the core.
+            node: This node's id.
+            incarnation: The incarnation of the node's data directory.
+            driver: The Raft driver, not yet started.
+            clock: The node's clock.
+            initial: The cluster at its first start, as the configuration describes it.
+            saved_metadata: What `process.save_metadata` stored last, or None.
+            figures: The source of the node's load stats.
+            levels: The data directory, which stores the feature levels.
         """
         self.node = node
         self.driver = driver
@@ -108,13 +109,13 @@ class NodeCore:
         self._initial = initial
         known = self.metadata = saved_metadata or initial.metadata
         self.incarnation_min = 0
-        """Metadata of an earlier incarnation is ignored: a recovery has replaced its sender."""
+        """The oldest cluster incarnation whose metadata is accepted. A recovery has replaced earlier ones."""
         self.metadata_listeners = Listeners()
-        """Called after the map has changed."""
+        """The callbacks to run after the map has changed."""
         self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
-        """Set by access_sync.py."""
+        """The handler of access polls and updates, which access_sync.py sets."""
         self.receive_memory: Callable[[int, node_messages.MemoryReport], None] = lambda *_: None
-        """Set by process/memory_keeper.py."""
+        """The handler of memory reports, which process/memory_keeper.py sets."""
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}
@@ -130,7 +131,7 @@ class NodeCore:
         self.placement: PlacementReplica | None = None
         """The replica of the newest placement group here, sealed or not."""
         self.controller: PlacementController | None = None
-        """The controller of that replica."""
+        """The controller that runs for the replica in `placement`."""
         self._has_started = False
 
     def __repr__(self) -> str:
@@ -157,11 +158,11 @@ class NodeCore:
             pass
 
     def opening(self) -> Iterator[None]:
-        """As `open`, in steps of a few ms, so that the loop can answer probes in between."""
+        """Opens the replicas in steps of a few ms, so that the loop can answer probes in between."""
         return self.local_replicas.opening()
 
     def make_replica(self, entry: MapEntry, state: ReplicaState | None) -> LocalReplica:
-        """Makes the state machine of a replica. state: what it starts with; None: nothing."""
+        """Creates a replica's state machine, starting from `state` or empty if it is None."""
         if entry.namespace != PLACEMENT_NAMESPACE:
             assert state is None or isinstance(state, State), "a shard starts with the state of a shard"
             shard = self._process.make_shard(self, entry, state)
@@ -192,7 +193,7 @@ class NodeCore:
             self._select_controller()
 
     def replica_removed(self, replica: LocalReplica) -> None:
-        """Reverses `replica_added`."""
+        """Stops routing to a shard, or stops the controller of a placement replica."""
         if isinstance(replica, Shard):
             self.routing.remove(replica.entry.group)
         else:
@@ -212,7 +213,7 @@ class NodeCore:
         self.routing.learn(shards)
 
     def replicas_changed(self) -> None:
-        """Reports soon: something that a report contains has changed."""
+        """Schedules a report to the placement leader, because its content has changed."""
         self.agent.changed()
 
     def _select_controller(self) -> None:
@@ -241,10 +242,10 @@ class NodeCore:
             self.controller.start()
 
     def policy_of(self, namespace: str) -> Policy | None:
-        """The policy that a namespace's shards should have; None: unknown, they keep theirs.
+        """Returns the policy for a namespace's shards, or None if it is unknown and they keep theirs.
 
-        Never from metadata of an earlier process: a leader that applied an outdated policy could evict keys
-        that the current one keeps.
+        The policy never comes from metadata that an earlier process saved, because a leader that applied an
+        outdated policy could evict keys that the current one keeps.
         """
         space = self.namespaces.get(namespace) if self._knows_policies else None
         if space is None:
@@ -261,7 +262,7 @@ class NodeCore:
     # ---- where the placement group is ------------------------------------------------------------------
 
     def placement_entry(self) -> MapEntry:
-        """The placement group in the form of a map entry, as far as this node knows it."""
+        """Returns the placement group as a map entry, as far as this node knows it."""
         group = self.addresses.placement_group
         here = self.local_replicas.replicas.get(group)
         leader = here.group.leader if here is not None else None
@@ -269,7 +270,7 @@ class NodeCore:
         return MapEntry(PLACEMENT_NAMESPACE, KeyRange(b"", b""), group, self.epoch, replicas, leader or 0)
 
     def placement_here(self) -> list[tuple[PlacementReplica, Group]]:
-        """The replicas of the placement group on this node."""
+        """Returns this node's replicas of the placement group."""
         return [
             (replica, self.driver.groups[group])
             for group, replica in self.local_replicas.replicas.items()
@@ -298,7 +299,7 @@ class NodeCore:
                 self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
 
     def update_addresses(self) -> None:
-        """Gives clients a peer's new address from now on: it may lead before that is published."""
+        """Starts giving clients a peer's new address, since the peer may lead before it is published."""
         self.routing.update_addresses(self.addresses.corrected)
         for shard in self.local_replicas.shards.values():
             shard.update_addresses()

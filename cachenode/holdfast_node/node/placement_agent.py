@@ -6,7 +6,7 @@ An order that does not fit the node's state is ignored, and the next report show
 Invariant: the agent decides nothing. An order that would lose data is refused by the owner of the data: a
 shard's log decides about Seals, local_replicas.py about removals.
 
-Callback style on the node's loop thread: no asyncio, so the simulator runs the same code.
+The code uses callbacks on the node's loop thread instead of asyncio, so that the simulator can run it too.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from holdfast_node.shard.shard import Shard
 logger = logging.getLogger(__name__)
 
 REPORT_EVERY = 0.5
-"""Seconds."""
+"""Seconds between regular reports."""
 REPORT_SOON = 0.002
 """Seconds from a change to its report, so that changes that come together share one."""
 REPORT_REST = 10
@@ -49,20 +49,23 @@ PROVEN_SOON = 0.06
 """Seconds after which a new leader normally has a majority's answer to its first heartbeat."""
 PROPOSAL_WITHIN = 2.0
 HEARD_WITHIN = 1.0
-"""Seconds. After a longer pause the source's commit index no longer shows how far behind a copy is."""
+"""Seconds of silence after which the source's commit index no longer shows a copy's lag."""
 STALENESS_MS_MIN = MERGE_STALE_MS_MAX
-"""A lower staleness is reported as this one, which leads to the same decisions. So idle reports are equal."""
+"""The lowest staleness that is reported.
+
+Lower values lead to the same decisions, so they are rounded up to keep an idle node's reports identical.
+"""
 STALENESS_MS_MAX = 24 * 3600 * 1000
-"""Upper bound, because the field of the report is bounded."""
+"""The highest staleness that is reported, because the report's field has a limited range."""
 
 
 class Figures(Protocol):
-    """The load of the node; load_figures.LoadFigures."""
+    """The source of the node's load stats, implemented by `LoadFigures`."""
 
     def busy_percent(self) -> int: ...
     def spare_cpu_percent(self) -> int | None: ...
     def shard_load(self, shard: Shard) -> dict[str, Any]:
-        """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
+        """Returns operations_per_s, middle, middle_by_load and hot_key for a shard led by this node."""
         ...
 
 
@@ -72,12 +75,12 @@ class LevelStore(Protocol):
     @property
     def stored_level(self) -> int: ...
     def store_level(self, level: int) -> None:
-        """Raises the level durably, on the file thread. If that fails, `stored_level` stays."""
+        """Durably increases the level, on the file thread. A failure leaves `stored_level` unchanged."""
         ...
 
 
 class MessageReceiver(Protocol):
-    """Receives the messages that are not orders: the node's core."""
+    """The receiver of all messages other than orders, which is the node's core."""
 
     epoch: int
     """Epoch of the map that this node uses."""
@@ -89,7 +92,7 @@ class MessageReceiver(Protocol):
 
 
 class PlacementAgent:
-    """See the module docstring. `start` begins to report and to receive."""
+    """Sends this node's reports and executes the placement leader's orders."""
 
     def __init__(
         self,
@@ -103,7 +106,6 @@ class PlacementAgent:
         receiver: MessageReceiver,
         levels: LevelStore,
     ) -> None:
-        """Sends nothing yet. addresses: knows the nodes of the placement group."""
         self._node = node
         self._incarnation = incarnation
         self._driver = driver
@@ -114,16 +116,19 @@ class PlacementAgent:
         self._receiver = receiver
         self._levels = levels
         self.memory = node_messages.MemoryReport()
-        """Kept up to date by process/memory_keeper.py."""
+        """The node's latest memory report, which process/memory_keeper.py keeps up to date."""
         self.machine = ""
-        """Set by a process that knows it: see Report in node_messages.proto."""
+        """The id of the machine, if the process knows it. See Report in node_messages.proto."""
         self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
         self.take_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
-        """These two are set by a process that has clients."""
+        """The handler of this node's rate slices. A process that has clients sets it, along with `usage`."""
         self.obeys = True
-        """False during a recovery: orders are ignored."""
+        """Whether orders are executed. They are ignored during a recovery."""
         self.plan_min = 0
-        """Earlier plans were dropped by a recovery. Their orders may still be on the way."""
+        """The lowest plan id whose orders are accepted.
+
+        A recovery has dropped the earlier plans, but their orders may still be in flight.
+        """
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
@@ -132,7 +137,7 @@ class PlacementAgent:
         self._loads: dict[int, tuple[Shard, dict[str, Any]]] = {}  # in the last report of each led shard
 
     def start(self) -> None:
-        """Begins to report and to receive."""
+        """Starts sending reports and receiving messages."""
         self._driver.on_data = self._received
         self._driver.on_leadership = self._leadership_changed
         self._report_regularly()
@@ -161,7 +166,10 @@ class PlacementAgent:
         run_in_slices(self._prepare_and_report(), self._clock.monotonic, self._driver.call_later)
 
     def _prepare_and_report(self) -> Iterator[None]:
-        """Does the costly parts ahead. The last step decides which replicas the report has."""
+        """Prepares the expensive parts of a report in steps, and then sends it.
+
+        Only the last step decides which replicas the report contains.
+        """
         self._figures.busy_percent()  # reads files, and keeps the result
         yield
         for number, replica in list(self._local_replicas.replicas.items()):
@@ -190,7 +198,7 @@ class PlacementAgent:
             self._driver.send_data(node, data)
 
     def report(self) -> Report:
-        """The state of this node now."""
+        """Builds a report of this node's current state."""
         shards = self._local_replicas.shards.values()
         return Report(
             self._incarnation,
@@ -209,7 +217,11 @@ class PlacementAgent:
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:
-        """A sleeping replica keeps its report, unless its load changes or it waits for its first snapshot."""
+        """Returns the reports of all local replicas.
+
+        A sleeping replica reuses its last report, unless its load has changed or it is waiting for its first
+        snapshot.
+        """
         replicas = self._local_replicas.replicas
         for group, (shard, load) in list(self._loads.items()):
             if group not in replicas or not shard.is_leader or self._load_of(shard) != load:
@@ -224,7 +236,10 @@ class PlacementAgent:
         return tuple(reports)
 
     def _reported_staleness(self, age_ms: int | None) -> int:
-        """A replica that keeps up is up to four heartbeats old, however long they are configured to be."""
+        """Clamps a replica's age to the staleness to report, or returns -1 if the age is unknown.
+
+        A replica that keeps up can be up to four heartbeats old, however long the heartbeat interval is.
+        """
         if age_ms is None:
             return -1
         if age_ms <= max(STALENESS_MS_MIN, 4000 * self._driver.timing.heartbeat):
@@ -232,7 +247,10 @@ class PlacementAgent:
         return min(age_ms, STALENESS_MS_MAX)
 
     def _prepared_or_new(self, number: int) -> ReplicaReport:
-        """A replica that has fallen asleep needs a new report, because it keeps that one."""
+        """Returns the replica's prepared report, or builds a new one.
+
+        A replica that has fallen asleep always gets a new report, because it will keep reusing that one.
+        """
         if number in self._prepared and self._local_replicas.replicas[number].group.asleep is None:
             return self._prepared[number]
         return self._replica(number)

@@ -19,11 +19,11 @@ from holdfast_node.placement import node_messages
 from holdfast_node.placement.replica import PlacementReplica
 
 REPEAT_EVERY = 0.5
-"""Seconds."""
+"""Seconds between repetitions of the copy order."""
 
 
 class Succession:
-    """See the module docstring. Starts when it is made and ends by itself."""
+    """Repeats the copy orders for a sealed placement replica until that replica is removed."""
 
     def __init__(
         self,
@@ -36,10 +36,10 @@ class Succession:
         """Schedules the first order.
 
         Args:
-            replica: the sealed replica on this node.
-            call_later: the driver's timer.
-            send: sends a message to a node, this one included.
-            is_over: whether the replica was removed.
+            replica: The sealed replica on this node.
+            call_later: The driver's timer.
+            send: Sends a message to any node, including this one.
+            is_over: Returns whether the replica has been removed.
         """
         self._replica = replica
         self._call_later = call_later

@@ -19,14 +19,14 @@ from holdfast_node.placement.node_messages import ClusterMetadata
 
 
 def epoch_without(hello: Hello, own: ClusterMetadata, directory: DataDirectory) -> int:
-    """The epoch of this node's members, if they lack the sender of the hello. 0: it proves nothing."""
+    """Returns the epoch of this node's member list if it shows the sender's removal, or else 0."""
     if hello.cluster_id != directory.identity.cluster_id or _names(own, hello.node):
         return 0
     return own.map.epoch if _was_member(hello, own, directory) else 0
 
 
 def _was_member(hello: Hello, own: ClusterMetadata, directory: DataDirectory) -> bool:
-    """Whether the sender is certain to have been in an earlier list of this node's cluster."""
+    """Returns whether the sender was certainly in an earlier member list of this cluster."""
     if met := directory.incarnation_of(hello.node):
         return met == hello.incarnation
     # All clusters that began at level 0 share the first incarnation, so it identifies none.
@@ -37,7 +37,7 @@ def _was_member(hello: Hello, own: ClusterMetadata, directory: DataDirectory) ->
 
 
 def is_proven(node: int, own: ClusterMetadata, epoch: int) -> bool:
-    """Whether this node was removed, if the members of this epoch lack it."""
+    """Returns whether being absent from the member list of `epoch` proves this node's removal."""
     return _names(own, node) and epoch > own.map.epoch
 
 

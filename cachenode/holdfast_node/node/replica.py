@@ -1,4 +1,4 @@
-"""A replica on this node, as a Protocol: what local_replicas.py and the reports need of any kind of replica.
+"""The interface that local_replicas.py and the reports need from any kind of replica.
 
 There are two kinds: shards, and replicas of the placement group. Both end with a Seal in their own log, and
 both can start from a sealed state. So one mechanism moves both (docs/decisions/0006-reshape.md).
@@ -34,22 +34,22 @@ class ReplicaState(Protocol):
         ...
 
     def cut(self, start: bytes, end: bytes, source: int) -> ReplicaState:
-        """The initial state of the target [start, end). This is the sealed state of group `source`."""
+        """Returns the initial state of the target [start, end), cut from sealed group `source`."""
         ...
 
     def free(self, count: int) -> bool:
-        """See free_in_steps.py."""
+        """Frees about `count` items, and returns whether any are left. See free_in_steps.py."""
         ...
 
     def freeze(self) -> Image: ...
     def builder(self) -> StateBuilder: ...
     def restored(self, builder: Any) -> ReplicaState:
-        """The state that a finished builder holds."""
+        """Returns the state that a finished builder holds."""
         ...
 
 
 class LocalReplica(StateMachine, Protocol):
-    """A replica. entry: its group, range and nodes."""
+    """A replica on this node, whose `entry` gives its group, range and nodes."""
 
     entry: MapEntry
 
@@ -69,10 +69,10 @@ class LocalReplica(StateMachine, Protocol):
 
 
 def empty_state(namespace: str) -> ReplicaState:
-    """An empty state of the kind that replicas of the namespace have."""
+    """Creates an empty state of the kind that the namespace's replicas have."""
     return PlacementState() if namespace == PLACEMENT_NAMESPACE else State()
 
 
 def is_catching_up(group: Group) -> bool:
-    """Whether a replica still applies old entries. Until then it cannot lead or serve reads."""
+    """Returns whether a replica is still applying old entries, and so cannot lead or serve reads."""
     return group.is_recovering() or (group.engine.is_leader and not group.is_leader)

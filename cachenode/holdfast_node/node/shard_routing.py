@@ -51,7 +51,7 @@ H = TypeVar("H", bound=RoutableShard)
 class Routing(Generic[H]):
     """The shard map and the shards on this node.
 
-    What follows from them is computed at its next use, because a recovery replaces thousands one by one.
+    Derived tables are computed lazily, because a recovery replaces thousands of shards one by one.
     """
 
     def __init__(self, shard_map: ShardMap, local: Iterable[H] = ()) -> None:
@@ -101,14 +101,17 @@ class Routing(Generic[H]):
         if newer := self._newer(entries):
             is_known = not self._ahead.keys().isdisjoint(newer)
             self._ahead |= newer
-            if is_known:  # with other addresses, perhaps
+            if is_known:  # the entry may now have other addresses
                 self._overlay()
             else:
                 self._unlaid += newer.values()
                 self._changed()
 
     def _newer(self, entries: Iterable[MapEntry]) -> dict[int, MapEntry]:
-        """Each split, merge or move gives a key's shard a higher group id, so the higher id is newer."""
+        """Returns the entries that are newer than the published map, by group.
+
+        Each split, merge or move gives a key's shard a higher group id, so the higher id is the newer one.
+        """
         published = self._published
         return {
             entry.group: entry
@@ -123,27 +126,30 @@ class Routing(Generic[H]):
         self._changed()
 
     def local_shards(self) -> list[H]:
-        """The shards on this node, by group."""
+        """Returns the shards on this node, sorted by group."""
         return [self._local[group] for group in sorted(self._local)]
 
     def group(self, group: int) -> H | None:
-        """The local shard of that group."""
+        """Returns the local shard of the group, or None."""
         return self._local.get(group)
 
     def sole(self, namespace: str) -> H | None:
-        """The local shard that serves all keys of the namespace, if there is one."""
+        """Returns the local shard that serves all keys of the namespace, if there is one."""
         return self._sole.get(namespace)
 
     def row(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
-        """The first place of each shard, ascending, and the local shards. None: `locate` has the error."""
+        """Returns the start of each of a namespace's shards in order, and the matching local shards.
+
+        A shard that is not served here is None, and `locate` returns the error for it.
+        """
         return self._rows.get(namespace) or ((b"",), (None,))
 
     def hashed_by(self, namespace: str) -> Units | None:
-        """The units of a hashed namespace; None: it is not hashed, or unknown here."""
+        """Returns the units of a hashed namespace, or None if it is not hashed or is unknown here."""
         return self.map.hashed_by(namespace)
 
     def locate(self, namespace: str, place: bytes) -> H | HoldfastError:
-        """The local shard that serves `place`, or the error for the caller."""
+        """Returns the local shard that serves `place`, or the error for the caller."""
         sole = self._sole.get(namespace)
         if sole is not None:
             return sole
@@ -154,7 +160,10 @@ class Routing(Generic[H]):
         return self._not_here((entry,)) if found is None else found
 
     def locate_all(self, namespace: str, places: Iterable[bytes]) -> H | HoldfastError:
-        """The local shard that serves all `places` (at least one); CROSS_SHARD if they are in several."""
+        """Returns the local shard that serves all `places`, or an error such as CROSS_SHARD.
+
+        There must be at least one place.
+        """
         entries: dict[int, MapEntry] = {}
         for place in places:
             entry = self.map.at(namespace, place)
@@ -164,7 +173,7 @@ class Routing(Generic[H]):
         return self._one_of(tuple(entries.values()), KEEP_TOGETHER)
 
     def locate_range(self, namespace: str, places: KeyRange) -> H | HoldfastError:
-        """The local shard that serves the whole range; CROSS_SHARD if it spans several."""
+        """Returns the local shard that serves the whole range, or an error such as CROSS_SHARD."""
         if namespace not in self.map.namespaces():
             return self.unknown_namespace(namespace)
         entries = self.map.overlapping(namespace, places)
@@ -173,9 +182,9 @@ class Routing(Generic[H]):
         return self._one_of(entries, SEND_PARTS)
 
     def locate_operation(self, namespace: str, op: Op, *, whole: bool = True) -> H | HoldfastError:
-        """The local shard of one operation.
+        """Returns the local shard that serves an operation, or the error for the caller.
 
-        whole: the shard must contain the whole range; False (for scans): only the first key of the range.
+        If `whole` is False, as for scans, the shard need only contain the first key of the operation's range.
         """
         if op.key:
             return self.locate(namespace, op.key)
@@ -190,7 +199,7 @@ class Routing(Generic[H]):
         return self.locate(namespace, op.range.start)
 
     def locate_each(self, namespace: str, ops: Sequence[Op]) -> list[H | HoldfastError]:
-        """The local shard of each operation, or the error with the map entries of its keys."""
+        """Returns each operation's local shard, or an error with the map entries for its keys."""
         starts, shards = self.row(namespace)
         return [
             (shards[bisect_right(starts, op.key) - 1] if op.key else None)
@@ -200,9 +209,10 @@ class Routing(Generic[H]):
         ]
 
     def live_map(self) -> ShardMap:
-        """The map with the leaders that this node knows; the same object until something changes.
+        """Returns the map with the leaders that this node knows.
 
-        It is cached because every connecting client receives it, and after a failure all connect together.
+        The same object is returned until something changes. It is cached because every connecting client
+        receives it, and after a failure all clients connect at once.
         """
         leaders = [shard.leader for shard in self._local.values()]
         if self._live is None or self._live[0] != leaders:
@@ -210,14 +220,14 @@ class Routing(Generic[H]):
         return self._live[1]
 
     def live_entry(self, entry: MapEntry) -> MapEntry:
-        """The map entry with the leader that this node knows."""
+        """Returns the map entry with the leader that this node knows."""
         shard = self._local.get(entry.group)
         if shard is None:
             return entry
         return entry._replace(leader=shard.leader or 0)
 
     def unknown_namespace(self, namespace: str) -> HoldfastError:
-        """The error for a namespace without map entries."""
+        """Builds the error for a namespace that has no map entries."""
         message = f"no namespace is called {namespace[:80]!r}"
         return error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
 
@@ -256,7 +266,7 @@ class Routing(Generic[H]):
 
     @cached_property
     def _rows(self) -> dict[str, tuple[list[bytes], list[H | None]]]:
-        """For each namespace: where its shards start, and which of them are served here."""
+        """The start of each shard, and the shard if it is served here, by namespace."""
         rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
         for entry in self.map.shards:
             starts, shards = rows.setdefault(entry.namespace, ([], []))

@@ -1,9 +1,9 @@
-"""Turns an operator's request to split, merge or move into a shape, or refuses it with the reason and an
-alternative.
+"""Turns an operator's split, merge or move into a `Shape`, or refuses it with a reason and advice.
 
-Conditions on the replicated state are checked again when the plan starts (plans.shape_problem). Conditions on
-reports (a node is down or full, a shard has no majority) are checked only here, because reports are not
-replicated. So is the host rule, which older releases lack. Shapes that policies propose: policies/planner.py.
+Conditions on the replicated state are checked again when the plan starts (`plans.shape_problem`). Conditions
+on reports (a node is down or full, a shard has no majority) are checked only here, because reports are not
+replicated. The host rule is also checked only here, because older releases lack it. policies/planner.py makes
+the automatic proposals.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ class AdminPlanner:
         return self._checked(Kind.MOVE, (group,), (Part(row.start, row.end, wanted),))
 
     def _newcomer_problem(self, row: ShardRow, number: int, field: str) -> Refusal | None:
-        """Why the node cannot get a replica now; None: it can."""
+        """Returns why the node cannot take a replica of the shard now, or None if it can."""
         if number in row.replicas:
             return None
         node = self._content.nodes.get(number)

@@ -1,9 +1,11 @@
-"""The parts of a cluster as the placement group stores them: nodes, namespaces, shards, planning settings.
+"""The nodes, namespaces, shards and planner settings that the placement group stores.
 
-Plain immutable values. What nodes report about themselves (liveness, load) is not stored:
-policies/reported_loads.py. Invariants: ids of nodes, groups and plans come from counters that only increase.
-While a shard is in the map, its range, group and replicas never change. The rules for changes: nodes.py,
-namespaces.py, plans.py.
+These are plain immutable values. What nodes report about themselves, such as liveness and load, is not stored
+(see policies/reported_loads.py). The rules for changes are in nodes.py, namespaces.py and plans.py.
+
+Invariants:
+- The ids of nodes, groups and plans come from counters that only increase.
+- While a shard is in the map, its range, group and replicas never change.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from holdfast_node.namespace_limits import NO_LIMITS, Limits
 WEIGHT_USUAL = 100
 REPLICAS_USUAL = 3
 PLACEMENT_REPLICAS = 5
-"""Of the placement group, where there are nodes for them: everything else depends on it."""
+"""The size of the placement group if there are enough nodes. Everything else depends on this group."""
 PLACEMENT_GROUP = 1
 """The first id of the placement group. Each move gives it a higher one."""
 PLACEMENT_NAMESPACE = ""
@@ -35,12 +37,12 @@ Labels = tuple[tuple[str, str], ...]
 
 
 def labels_of(labels: Mapping[str, str]) -> Labels:
-    """Labels in their stored order."""
+    """Converts labels to their stored form, a sorted tuple of pairs."""
     return tuple(sorted(labels.items()))
 
 
 class Refusal(NamedTuple):
-    """Why a command was not carried out, and what to do. reason, field: as in holdfast.errors."""
+    """Why a command was not carried out, and what to do. `reason` and `field` are as in holdfast.errors."""
 
     reason: Reason
     message: str
@@ -48,17 +50,18 @@ class Refusal(NamedTuple):
 
 
 class Node(NamedTuple):
-    """A node.
+    """A node, as the placement group stores it.
 
     Attributes:
-        incarnation: the random id of its data directory; 0: unknown yet.
-        weight: its share of bytes and leaders, relative to other nodes; 0: none.
-        cordoned_until_ms: until then no replicas move to it, and its replicas are not replaced while it is
-            down; 0: not cordoned.
-        draining: its replicas are being moved away.
-        expected: registered with AddNode, and has not joined yet.
-        gone: its data directory is lost, because another incarnation serves at its address. Permanent.
-        peer_port: where other nodes connect to it; 0: the default. Needs feature level 1.
+        incarnation: The random id of the node's data directory, or 0 if it is not known yet.
+        weight: The node's share of bytes and leaders, relative to other nodes. A node of weight 0 gets none.
+        cordoned_until_ms: The end of the node's cordon, or 0 if it has none. Until then no replicas move to
+            the node, and its replicas are not replaced while it is down.
+        draining: Whether the node's replicas are being moved away.
+        expected: Whether the node was registered with AddNode but has not joined yet.
+        gone: Whether the node's data directory is lost, because another incarnation serves at its address.
+            This is permanent.
+        peer_port: The port to which other nodes connect, or 0 for the default. Needs feature level 1.
     """
 
     id: int
@@ -76,19 +79,22 @@ class Node(NamedTuple):
 
     @property
     def host(self) -> str:
-        """The host part of its address."""
+        """The host part of the node's address."""
         return host_of(self.address)
 
     @property
     def keeps_replicas(self) -> bool:
-        """Whether it is meant to hold replicas, even if it is cordoned or down at the moment."""
+        """Whether the node is meant to hold replicas, even if it is cordoned or down at the moment."""
         return self.weight > 0 and not self.draining
 
     def is_cordoned(self, now_ms: int) -> bool:
         return self.cordoned_until_ms > now_ms
 
     def why_no_replica(self, now_ms: int) -> str:
-        """Why it cannot get a new replica; '': it can. Continues a sentence that starts with `node ID`."""
+        """Returns why the node cannot take a new replica, or '' if it can.
+
+        The text continues a sentence that starts with `node ID`.
+        """
         if self.gone:
             return "has lost its data directory: another node serves at its address"
         if self.expected:
@@ -106,13 +112,14 @@ class Namespace(NamedTuple):
     """A namespace and the policy of its shards.
 
     Attributes:
-        replicas: of each shard. 0, only in ClusterMetadata: it and the unit_ fields are not known.
-        unit_parts, unit_separator, hashed: which keys always stay in one shard (holdfast/units.py); fixed at
-            its creation.
-        limits: over all its shards and nodes. Need feature level 4.
-        eviction_policy: a name of eviction/policies.py, which needs feature level 4; '': CLOCK.
-        leases: whether leaders may serve linearizable reads by a lease. Needs feature level 5.
-        uncompressed: nodes train no dictionary on its values. Needs feature level 7.
+        replicas: The number of replicas per shard. In ClusterMetadata, 0 means that this number and the unit_
+            fields are unknown.
+        unit_parts, unit_separator, hashed: Determine which keys always share a shard (holdfast/units.py).
+            They are fixed at creation.
+        limits: The limits across all shards and nodes. Needs feature level 4.
+        eviction_policy: A name from eviction/policies.py, which needs feature level 4, or '' for CLOCK.
+        leases: Whether leaders may serve linearizable reads under a lease. Needs feature level 5.
+        uncompressed: If set, nodes train no dictionary on the values. Needs feature level 7.
     """
 
     name: str
@@ -133,12 +140,12 @@ class Namespace(NamedTuple):
 
     @property
     def eviction_name(self) -> str:
-        """What a full shard does, as the command line and the configuration call it."""
+        """The name of the eviction policy, as the command line and the configuration spell it."""
         return (self.eviction_policy or "clock") if self.eviction.evicts else "noevict"
 
     @property
     def suits_plain_documents(self) -> bool:
-        """Whether nodes compress its values, and nothing limits their logical size while shards are split."""
+        """Whether nodes compress the values, and nothing limits their logical size as shards split."""
         is_limited = self.limits.bytes or self.limits.bytes_per_s or self.budget_bytes < BUDGET_BYTES_DEFAULT
         has_queues = self.consumers or self.mirror.role
         return not (self.uncompressed or self.eviction.evicts or self.unit_parts or is_limited or has_queues)
@@ -149,7 +156,7 @@ class Namespace(NamedTuple):
 
     @property
     def hashed_by(self) -> Units | None:
-        """Its units if it is hashed, as map entries and replicas have them; else None."""
+        """The namespace's units as map entries and replicas carry them, or None if it is not hashed."""
         return self.units if self.hashed else None
 
 
@@ -157,13 +164,13 @@ class ShardRow(NamedTuple):
     """A shard of the map, or the placement group, which is in no map.
 
     Attributes:
-        namespace: see PLACEMENT_NAMESPACE.
-        replicas: node ids, the preferred leader first.
-        epoch: of the first map that contained it.
-        plan: the plan that created it; 0: it started empty.
-        split_ms: when a split created it, or the shard that it was moved from; 0: never.
-        kept: its start is a cut that an operator requested. The planner does not merge it with its left
-            neighbour.
+        namespace: The shard's namespace, or `PLACEMENT_NAMESPACE`.
+        replicas: The node ids, with the preferred leader first.
+        epoch: The epoch of the first map that contained the shard.
+        plan: The plan that created the shard, or 0 if it started empty.
+        split_ms: When a split created the shard or the shard it was moved from, or 0 if no split did.
+        kept: Whether the shard starts at a cut that an operator requested. If so, the planner does not merge
+            it with its left neighbour.
     """
 
     group: int
@@ -182,7 +189,7 @@ class ShardRow(NamedTuple):
 
 
 class PlannerRule(IntEnum):
-    """What the planner does on its own; numbers as in placement.proto."""
+    """The planner's automatic actions, numbered as in placement.proto."""
 
     SPLIT_BY_SIZE = 1
     SPLIT_BY_LOAD = 2
@@ -206,7 +213,7 @@ class Planning(NamedTuple):
     skew_percent: int = 10
 
     def problem(self) -> Refusal | None:
-        """Why the settings are invalid; None: they are valid."""
+        """Returns why the settings are invalid, or None if they are valid."""
         for name, (least, most) in PLANNING_BOUNDS.items():
             if not least <= getattr(self, name) <= most:
                 return Refusal(
@@ -243,11 +250,11 @@ PLANNING_BOUNDS = {
 
 
 def some(names: list[str]) -> str:
-    """Names for a message, at most eight of them."""
+    """Formats up to eight names for a message."""
     shown = ", ".join(names[:8])
     return shown if len(names) <= 8 else f"{shown} and {len(names) - 8} more"
 
 
 def ids(numbers: tuple[int, ...] | list[int]) -> str:
-    """Numbers for a message, at most eight of them."""
+    """Formats up to eight numbers for a message."""
     return some([str(number) for number in numbers])

@@ -36,7 +36,11 @@ V = TypeVar("V")
 
 
 class _Converter(NamedTuple):
-    """write: gives what the constructor of a message takes. None is an absent field, a dict a message."""
+    """A pair of functions that convert a value to its protobuf form and back.
+
+    `write` returns what a message's constructor accepts, with None for an absent field and a dict for a
+    message.
+    """
 
     write: Callable[[Any], Any]
     read: Callable[..., Any]
@@ -52,27 +56,33 @@ _OWN_CONVERTERS: Final[dict[Any, _Converter]] = {
     Mirror: _Converter(Mirror.message, Mirror.of),  # absent without a role, unlike `Mirror | None`
     Units | None: _Converter(units_message, units_of),
 }
-"""By the whole annotation of a field."""
+"""Custom converters, keyed by the whole annotation of a field."""
 
 
 def write(form: type[M], value: Any, **given: Any) -> M:
-    """The message of a value. given: fields of the message to add or replace. None leaves one out."""
+    """Converts a value to a message of the type `form`.
+
+    Keyword arguments add or replace fields of the message, and None omits a field.
+    """
     kind: Any = type(value)
     fields = _of_value(kind, form.DESCRIPTOR, tuple(given)).write(value)
     return form(**fields, **{name: each for name, each in given.items() if each is not None})
 
 
 def read(kind: Callable[..., V], message: Message, **given: Any) -> V:
-    """The value in a message. given: fields of the value that are not read. Raises ValueError."""
+    """Converts a message to a value of the type `kind`, or raises ValueError.
+
+    Keyword arguments supply fields that should not be read from the message.
+    """
     value: V = _of_value(kind, message.DESCRIPTOR, tuple(given)).read(message, **given)
     return value
 
 
 @cache
 def _of_value(kind: Any, descriptor: Any, given: tuple[str, ...] = ()) -> _Converter:
-    """Compiles both functions, as `dataclasses` does its methods.
+    """Compiles the converter for a value type, the way `dataclasses` compiles its methods.
 
-    A report holds a thousand messages, and a loop over the fields of each takes half as long again.
+    A report holds a thousand messages, and looping over the fields of each would take 50% longer.
     """
     scope, written, arguments = {"kind": kind}, [], []
     for name, hint in get_type_hints(kind).items():
@@ -93,7 +103,7 @@ def _of_value(kind: Any, descriptor: Any, given: tuple[str, ...] = ()) -> _Conve
 
 
 def _of_field(hint: Any, field: Any) -> _Converter | None:
-    """None: the field needs no conversion."""
+    """Returns the converter for a field, or None if the field needs no conversion."""
     origin, parts = get_origin(hint), get_args(hint)
     if hint in _OWN_CONVERTERS:
         return _OWN_CONVERTERS[hint]

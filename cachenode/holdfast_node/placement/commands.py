@@ -25,12 +25,13 @@ from holdfast_node.v1 import placement_pb2 as pb
 
 VERSION = 1
 _HEAD_BYTES = 2
-# Half of what a snapshot can store. No configuration gives such ids, so the entry is damaged.
+# These bounds are half of what a snapshot can store. No configuration yields such ids, so an entry with one
+# is damaged.
 _NODE_ID_END, _GROUP_ID_END = 1 << 31, 1 << 63
 
 
 class Bootstrap(NamedTuple):
-    """Creates the first map, unless there is one. replicas: nodes of the placement group."""
+    """Creates the first map, unless one exists. `replicas` lists the nodes of the placement group."""
 
     nodes: tuple[Node, ...]
     namespaces: tuple[Namespace, ...]
@@ -50,14 +51,17 @@ class ChangeAccess(NamedTuple):
 
 
 class RaiseLevel(NamedTuple):
-    """Raises the active feature level. nodes: those whose data directories have stored it."""
+    """Raises the active feature level. `nodes` lists the nodes whose data directories have stored it."""
 
     level: int
     nodes: tuple[int, ...]
 
 
 class JoinNode(NamedTuple):
-    """A node joins or returns. node: the id it has; 0: it needs one. weight 0: the default."""
+    """Adds a new node, or readmits a returning one.
+
+    A `node` of 0 requests a new id, and a `weight` of 0 selects the default.
+    """
 
     address: str
     incarnation: int
@@ -71,7 +75,7 @@ class JoinNode(NamedTuple):
 
 
 class AddNode(NamedTuple):
-    """Registers a node that will join from this address, with its settings. weight 0: the default."""
+    """Registers a node that will join from this address. A `weight` of 0 selects the default."""
 
     address: str
     zone: str = ""
@@ -80,7 +84,7 @@ class AddNode(NamedTuple):
 
 
 class SetNode(NamedTuple):
-    """Changes a node's fields, except those that are None. cordoned_until_ms 0: ends a cordon."""
+    """Sets the fields of a node that are not None. A `cordoned_until_ms` of 0 ends a cordon."""
 
     node: int
     cordoned_until_ms: int | None = None
@@ -98,7 +102,10 @@ class RemoveNode(NamedTuple):
 
 
 class CreateNamespace(NamedTuple):
-    """Creates a namespace. shards: in key order. replace: delete one of this name in the same step."""
+    """Creates a namespace with the given shards, which are in key order.
+
+    With `replace`, an existing namespace of the same name is deleted in the same step.
+    """
 
     namespace: Namespace
     shards: tuple[Part, ...]
@@ -106,7 +113,10 @@ class CreateNamespace(NamedTuple):
 
 
 class SetNamespace(NamedTuple):
-    """Changes a namespace's fields, except those that are None. limits: those to change; 0 removes one."""
+    """Sets the fields of a namespace that are not None.
+
+    `limits` contains only the limits to change, and a value of 0 removes a limit.
+    """
 
     name: str
     budget_bytes: int | None = None
@@ -131,7 +141,7 @@ class DeleteNamespace(NamedTuple):
 
 
 class StartPlan(NamedTuple):
-    """Starts a plan; its ids are assigned when it is applied. by_hand: an operator requested it."""
+    """Starts a plan, whose ids are assigned on apply. `by_hand` marks an operator's request."""
 
     shape: Shape
     reason: str
@@ -192,7 +202,7 @@ _KINDS: dict[Any, tuple[int, Any]] = {
 
 
 def encode(command: Command) -> bytes:
-    """The entry of a command. Equal commands have equal bytes."""
+    """Encodes a command as a log entry. Equal commands produce equal bytes."""
     number, form = _KINDS[type(command)]
     if isinstance(command, Seal):
         if problem := command.problem():  # replicas could not decode it, and would stop
@@ -208,7 +218,11 @@ def encode(command: Command) -> bytes:
 
 
 def _version_of(command: Command) -> int:
-    """Grows with the level of the newest field in use, which an older program would ignore."""
+    """Returns the version byte of a command's entry.
+
+    The version grows with the level of the newest field in use, which an older release would otherwise
+    ignore.
+    """
     if isinstance(command, Bootstrap):
         return VERSION + command.level
     if isinstance(command, JoinNode) and (command.program_level or command.peer_port):
@@ -217,7 +231,7 @@ def _version_of(command: Command) -> int:
 
 
 def level_needed(command: Command) -> int:
-    """The feature level that a command for a namespace needs: older programs would stop at its entry."""
+    """Returns the feature level that a namespace command needs. Older releases would stop at its entry."""
     if isinstance(command, CreateNamespace):
         space = command.namespace
         return max(
@@ -242,7 +256,7 @@ def level_needed(command: Command) -> int:
 
 
 def decode(data: bytes) -> Command:
-    """The command of an entry. Raises UnknownEntryError."""
+    """Decodes a log entry into a command, or raises UnknownEntryError."""
     reader = _READERS.get(data[0]) if len(data) >= _HEAD_BYTES else None
     try:
         command = reader(data[_HEAD_BYTES:]) if reader is not None else None

@@ -38,17 +38,17 @@ from holdfast_node.placement.cluster import (
 from holdfast_node.placement.plan import Phase, Plan, Source
 
 ENDED_MAX = 500
-"""Ended plans that are stored; the oldest are dropped first."""
+"""The number of ended plans to keep. The oldest are dropped first."""
 
 
 class Answer(NamedTuple):
-    """The command succeeded, or nothing needed to change.
+    """The result of a command that succeeded or had nothing to change.
 
     Attributes:
-        epoch: of the map after the command.
-        explanation: what changed, for the operator.
-        changed: False: the state already was as requested.
-        node, namespace, plan, planning: the object of the command, after it.
+        epoch: The epoch of the map after the command.
+        explanation: A description of the change, for the operator.
+        changed: False if the state already was as requested.
+        node, namespace, plan, planning: The object that the command acted on, in its new state.
     """
 
     epoch: int
@@ -64,21 +64,21 @@ Result = Answer | Refusal
 
 
 class Content:
-    """See the module docstring.
+    """The replicated data of the placement group.
 
     Attributes:
-        epoch: of the map; 0: there is none yet.
-        level: the active feature level.
-        incarnation: of the cluster; 0 at level 0.
-        access: users, roles and tokens. It has a version of its own, and does not change the epoch.
-        next_node, next_group, next_plan: the next ids to assign; none is ever reused.
-        nodes, namespaces, shards: by id, name, group.
-        plans: open plans, by id.
-        ended: ended plans by id, in the order in which they ended.
-        by_hand: open plans that an operator requested.
-        placement: the placement group itself. It is not in `shards`, because it holds no keys.
-        sealed: the Seal that ended this group; None: it is active.
-        max_aborted_plan: the highest plan id that was aborted in this group's log.
+        epoch: The epoch of the map, or 0 if there is no map yet.
+        level: The active feature level.
+        incarnation: The cluster's incarnation, which is 0 at level 0.
+        access: The users, roles and tokens. This table has its own version, and does not change the epoch.
+        next_node, next_group, next_plan: The next ids to assign. Ids are never reused.
+        nodes, namespaces, shards: The nodes by id, the namespaces by name, and the shards by group.
+        plans: The open plans, by id.
+        ended: The ended plans by id, in the order in which they ended.
+        by_hand: The ids of the open plans that an operator requested.
+        placement: The placement group itself. It is not in `shards`, because it holds no keys.
+        sealed: The Seal that ended this group, or None while the group is active.
+        max_aborted_plan: The highest plan id that was aborted in this group's log.
     """
 
     def __init__(self) -> None:
@@ -102,26 +102,26 @@ class Content:
         self._map: ShardMap | None = None
 
     def copy_into(self, other: Content) -> None:
-        """Makes `other` equal. Copies only the tables, because the rows are immutable."""
+        """Copies this content into `other`. The copy is shallow, because the tables' values are immutable."""
         for name, value in vars(self).items():
             setattr(other, name, value.copy() if isinstance(value, dict | set) else value)
 
     # ---- the map ---------------------------------------------------------------------------------------
 
     def shard_map(self) -> ShardMap:
-        """The map at the current epoch, with addresses and without leaders."""
+        """Returns the map at the current epoch, with addresses but without leaders."""
         if self._map is None:
             self._map = ShardMap(self.epoch, (self.entry(row) for row in self.shards.values()))
         return self._map
 
     def entry(self, row: ShardRow) -> Shard:
-        """The map entry of a shard."""
+        """Builds the map entry of a shard."""
         replicas = tuple(Replica(node, self.nodes[node].address) for node in row.replicas)
         units = self.hashed_by(row.namespace)
         return Shard(row.namespace, KeyRange(row.start, row.end), row.group, row.epoch, replicas, 0, units)
 
     def splits_by_size(self) -> bool:
-        """As the nodes are told: see ClusterMetadata."""
+        """Returns whether nodes are told, in ClusterMetadata, that the planner splits large shards."""
         return self.level >= PAGES_LEVEL and PlannerRule.SPLIT_BY_SIZE not in self.planning.paused
 
     def step_epoch(self) -> int:
@@ -131,57 +131,60 @@ class Content:
         return self.epoch
 
     def row(self, namespace: str) -> list[ShardRow]:
-        """A namespace's shards in key order."""
+        """Returns a namespace's shards in key order."""
         return sorted((s for s in self.shards.values() if s.namespace == namespace), key=lambda s: s.start)
 
     def row_of(self, group: int) -> ShardRow | None:
-        """A shard of the map, or the placement group; None: neither has this id."""
+        """Returns the shard or the placement group with this id, or None."""
         return self.placement if group == self.placement.group else self.shards.get(group)
 
     def space_of(self, row: ShardRow) -> Namespace:
-        """The namespace whose settings apply to the row."""
+        """Returns the namespace whose settings apply to a shard or to the placement group."""
         if not row.is_placement:
             return self.namespaces[row.namespace]
-        # An older placement leader would shrink it again.
+        # Below that level, a placement leader of an older release would shrink the group again.
         replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_USUAL
         return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
 
     def source(self, group: int) -> Source:
-        """The shard as the source of a plan."""
+        """Describes a shard as the source of a plan."""
         row = self.row_of(group)
         assert row is not None, f"group {group} exists"
         return Source(group, row.start, row.end, row.replicas)
 
     def hashed_by(self, namespace: str) -> Units | None:
-        """The units of a hashed namespace; None: it is not hashed, or it is the placement group's."""
+        """Returns the units of a hashed namespace, or None for any other, including the placement group's."""
         found = self.namespaces.get(namespace)
         return None if found is None else found.hashed_by
 
     # ---- nodes -----------------------------------------------------------------------------------------
 
     def members(self) -> dict[int, Node]:
-        """The nodes that have joined and whose data directory is not lost."""
+        """Returns the nodes that have joined and whose data directory is not lost."""
         return {node.id: node for node in self.nodes.values() if not (node.expected or node.gone)}
 
     def addresses(self) -> dict[int, str]:
-        """The gRPC addresses of the members. The address of a gone node belongs to another one."""
+        """Returns the members' gRPC addresses. A gone node's address now belongs to another node."""
         return {node.id: node.address for node in self.members().values()}
 
     def host_rule(self) -> HostRule:
-        """For those who propose replicas. Applying a command never asks it: older releases lack it."""
+        """Returns the rule that limits a group's replicas per host, for use in proposals.
+
+        Applying a command never consults the rule, because older releases lack it.
+        """
         staying = (node.id for node in self.members().values() if not node.draining)
         return HostRule({node.id: node.address for node in self.nodes.values()}, staying)
 
     def at_address(self, address: str) -> Node | None:
-        """The node that serves, or is expected, at the address."""
+        """Returns the node that serves or is expected at the address, or None."""
         return next((n for n in self.nodes.values() if n.address == address and not n.gone), None)
 
     def groups_on(self, node: int) -> list[int]:
-        """Groups of the map with a replica on the node."""
+        """Returns the groups in the map that have a replica on the node."""
         return sorted(row.group for row in self.shards.values() if node in row.replicas)
 
     def plans_for(self, node: int) -> list[int]:
-        """Open plans that have a source or a target on the node."""
+        """Returns the open plans that have a source or a target on the node."""
         return sorted(
             plan.id
             for plan in self.plans.values()
@@ -192,17 +195,17 @@ class Content:
     # ---- plans -----------------------------------------------------------------------------------------
 
     def plan(self, plan: int) -> Plan | None:
-        """A plan, open or ended."""
+        """Returns the open or ended plan with this id, or None."""
         return self.plans.get(plan) or self.ended.get(plan)
 
     def plan_over(self, group: int) -> Plan | None:
-        """The open plan that ends the group; else the open plan that created it."""
+        """Returns the open plan that ends the group, or else the open plan that created it."""
         ending = (plan for plan in self.plans.values() if any(s.group == group for s in plan.sources))
         making = (plan for plan in self.plans.values() if any(t.group == group for t in plan.targets))
         return next(ending, None) or next(making, None)
 
     def superseded(self) -> frozenset[int]:
-        """Targets of plans in RETIRE that a later plan has already replaced."""
+        """Returns the targets of plans in RETIRE that a later plan has already replaced."""
         in_use = {s.group for plan in self.plans.values() for s in plan.sources}
         in_use.update(self.shards, (self.placement.group,))
         return frozenset(group for group in self._retiring_targets() if group not in in_use)

@@ -15,8 +15,8 @@ Invariants:
 - A node counts as down only after this leader has waited for its reports itself. Reports that arrived before
   count.
 
-Callback style on the node's loop thread: no asyncio, so the simulator runs the same code.
-Which plans are useful: policies/planner.py.
+The code uses callbacks on the node's loop thread instead of asyncio, so that the simulator can run it too.
+policies/planner.py decides which plans are useful.
 """
 
 from __future__ import annotations
@@ -62,22 +62,25 @@ IDLE_TICK = 0.5
 REPEAT_ORDER = 0.2
 """Seconds after which an order without effect is sent again."""
 MERGE_SEALED_MAX = 2.0
-"""Seconds from the first Seal of a merge to its cancellation, as clients of the first source wait."""
+"""Seconds from a merge's first Seal until it is cancelled, since that source's clients are waiting."""
 REPEAT_METADATA = 1.0
 POLICIES_EVERY = 1.0
 POLICIES_SHARE = 20
 """Pause after a run of the policies, in multiples of the time it took: they get 5 % of the loop at most."""
 POLICIES_PAUSE_MAX = 60.0
-"""Seconds. A run may have been slow only because the process was frozen."""
+"""The longest pause in seconds, since a run may have been slow only because the process was frozen."""
 IDLE_POLICIES_SHARE = 1000
 IDLE_POLICIES_PAUSE_MAX = 5.0
-"""As POLICIES_SHARE, and its limit in seconds, while a cluster without load stays exactly as it was."""
+"""The longest pause between policy runs, in seconds, while an idle cluster stays unchanged.
+
+In that state, `IDLE_POLICIES_SHARE` takes the place of `POLICIES_SHARE`.
+"""
 USAGE_VALID = 1.2
 """Seconds after which the slices of a silent node go to the others: two missed reports."""
 
 
 class ReceivedReport(NamedTuple):
-    """The latest report of a node. at: monotonic seconds."""
+    """A node's latest report, and the monotonic time at which it arrived."""
 
     report: Report
     at: float
@@ -86,7 +89,9 @@ class ReceivedReport(NamedTuple):
 class Confirmations(NamedTuple):
     """The shards that have not confirmed a policy.
 
-    unable: their leaders know the policy, but run a release that cannot confirm it. missing: all others.
+    Attributes:
+        missing: The shards whose confirmation is still outstanding.
+        unable: The shards whose leaders know the policy, but run a release that cannot confirm it.
     """
 
     missing: list[int]
@@ -94,13 +99,13 @@ class Confirmations(NamedTuple):
 
 
 class PlacementController:
-    """See the module docstring.
+    """The control loop that brings the nodes in line with the placement state.
 
     Attributes:
-        last_reports: the latest report of each node.
-        led_since: when this leadership began; None: it does not lead.
-        progress: what each open plan waits for, for the operator.
-        memory: of the planner's last round in this leadership.
+        last_reports: The latest report of each node.
+        led_since: When the current leadership began, or None if this replica does not lead.
+        progress: What each open plan is waiting for, as text for the operator.
+        memory: What the planner remembers from its last round during this leadership.
     """
 
     def __init__(
@@ -112,14 +117,14 @@ class PlacementController:
         send: Callable[[int, node_messages.NodeMessage], None],
         last_reports: Mapping[int, ReceivedReport] = MappingProxyType({}),
     ) -> None:
-        """Starts nothing yet.
+        """Creates the controller, which does nothing until `start` is called.
 
         Args:
-            replica: the local replica of the placement group.
-            clock: monotonic seconds and wall time.
-            call_later: the driver's timer.
-            send: sends a message to a node, this one included.
-            last_reports: of the controller before a move of the placement group.
+            replica: The local replica of the placement group.
+            clock: The source of monotonic and wall clock time.
+            call_later: The driver's timer.
+            send: Sends a message to any node, including this one.
+            last_reports: The previous controller's reports, after a move of the placement group.
         """
         self.replica = replica
         self._clock = clock
@@ -181,7 +186,7 @@ class PlacementController:
         if self._has_stopped:
             return
         plans_open = self.leads and bool(self.replica.state.plans)
-        # First, so that an exception ends one round and not the loop.
+        # The next round is scheduled first, so that an exception ends one round and not the loop.
         self._call_later(TICK if plans_open else IDLE_TICK, self._reconcile_regularly)
         self.reconcile()
 
@@ -331,7 +336,7 @@ class PlacementController:
             self._is_planning = False
 
     def _follow_policies(self, planned: PlanningRound, loads: Loads, when_ms: int, situation: object) -> None:
-        """situation: as it was when the round began."""
+        """Carries out a planning round's proposals. `situation` dates from the start of the round."""
         now = self._clock.monotonic()
         self.memory = planned.memory
         has_work = planned.proposals or planned.cancels or planned.memory.trials or self.replica.state.plans
@@ -351,7 +356,7 @@ class PlacementController:
             self.replica.propose(command, self._started)
 
     def _situation(self, now: float) -> object:
-        """What the policies decide by while no shard has load, apart from the time."""
+        """Returns everything but the time that the policies depend on while no shard has load."""
         reports = {
             node: (last.report.replicas, last.report.disk_full, last.report.memory.keys_percent)
             for node, last in self.last_reports.items()
@@ -369,7 +374,7 @@ class PlacementController:
     # ---- what the reports show -------------------------------------------------------------------------
 
     def facts(self, now: float) -> Facts:
-        """The latest reports in the form that plan_steps.py uses."""
+        """Converts the latest reports to the form that plan_steps.py uses."""
         replicas: dict[tuple[int, int], ReplicaFacts] = {}
         copies: dict[tuple[int, int], CopyFacts] = {}
         for node, last in self.last_reports.items():
@@ -384,7 +389,7 @@ class PlacementController:
         return Facts(replicas, copies, self.replica.state.superseded())
 
     def _unneeded(self) -> Iterator[tuple[int, Order]]:
-        """Orders to remove replicas and copies that neither the map nor an open plan needs."""
+        """Yields orders to remove the replicas and copies that neither the map nor an open plan needs."""
         state = self.replica.state
         needed = {shard.group for shard in state.shards.values()} | {state.placement.group}
         copied: set[int] = set()
@@ -401,7 +406,7 @@ class PlacementController:
                     yield node, node_messages.DropCopyOrder(copy.target)
 
     def _missing(self) -> Iterator[tuple[int, Order]]:
-        """Orders to create the replicas of shards that started empty, on nodes that do not have them yet.
+        """Yields orders to create the missing replicas of shards that started empty.
 
         A node that lost its disk gets a new id (data_directory.py). So a node that reports without the
         replica never had it.
@@ -415,7 +420,7 @@ class PlacementController:
                     yield node, node_messages.CreateOrder(namespace, target, units)
 
     def _started_empty(self, reported: set[int]) -> Iterator[tuple[str, ShardRow | Source]]:
-        """Such shards with their namespaces, also those that a plan has taken out of the map.
+        """Yields the shards that started empty, even if a plan has removed them from the map.
 
         A node needs the source to get its targets. A source that was made by a plan is missing on a node only
         while that plan is open, so any other missing one has started empty. It counts only if it is among
@@ -431,7 +436,7 @@ class PlacementController:
                 yield from ((plan.namespace, source) for source in plan.sources if source.group in sources)
 
     def loads(self) -> Loads:
-        """The latest reports in the form that the policies use."""
+        """Converts the latest reports to the form that the policies use."""
         now, state = self._clock.monotonic(), self.replica.state
         shards: dict[int, ShardLoad] = {}
         held: dict[int, int] = {}
@@ -473,11 +478,11 @@ class PlacementController:
         return Loads(nodes, shards)
 
     def _by_age(self) -> list[tuple[int, ReceivedReport]]:
-        """The latest reports, the most recent last, so that its leaders override older ones."""
+        """Returns the latest reports from oldest to newest, so that newer leaders override older ones."""
         return sorted(self.last_reports.items(), key=lambda item: item[1].at)
 
     def _down_ms(self, node: int, now: float) -> int | None:
-        """How long a node has been down, by its missing reports; 0: it is up; None: not known yet."""
+        """Returns how long a node has been down, 0 if it is up, or None if that is not known yet."""
         if self.led_since is None:
             return None
         last = self.last_reports.get(node)
@@ -490,7 +495,7 @@ class PlacementController:
     # ---- metadata --------------------------------------------------------------------------------------
 
     def metadata(self) -> ClusterMetadata:
-        """The cluster metadata that every node should have."""
+        """Returns the cluster metadata that every node should have."""
         return metadata_of(self.replica.state, self.map())
 
     def ask_for_policy(self, namespace: str, epoch: int) -> Confirmations:
@@ -519,7 +524,7 @@ class PlacementController:
         return found
 
     def map(self) -> ShardMap:
-        """The map with the leaders from the latest reports."""
+        """Returns the map with the leaders from the latest reports."""
         leaders = {
             replica.group: node
             for node, last in self._by_age()
@@ -554,7 +559,7 @@ class PlacementController:
 
 
 def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
-    """What every node should know of this state. shards: its map."""
+    """Builds the metadata that every node should have, from a state and its map."""
     nodes = tuple(
         NodeMetadata(node.id, node.address, node.http, node.zone, node.peer_port)
         for node in state.members().values()
@@ -573,7 +578,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
 
 
 def _led_from(plan: Plan, leader: int) -> tuple[Target, ...]:
-    """The plan's targets, each with the leader of the source first: it has applied everything."""
+    """Returns the plan's targets with the source's leader first, because it has applied everything."""
     return tuple(
         target._replace(replicas=(leader, *(n for n in target.replicas if n != leader)))
         if leader in target.replicas
@@ -591,7 +596,7 @@ def _may_make_step_due(before: Report, report: Report) -> bool:
 
 
 def _conditions(report: Report) -> tuple[object, ...]:
-    """The part of a report that can make a step due. Changed statistics alone cannot."""
+    """Extracts the part of a report that can make a step due, which leaves out the stats."""
     return (
         report.epoch,
         tuple(map(_REPLICA_CONDITIONS, report.replicas)),

@@ -56,7 +56,7 @@ def _targets_of(plan: Plan) -> set[tuple[int, frozenset[int]]]:
 
 
 def _targets_in(c: Seal) -> set[tuple[int, frozenset[int]]]:
-    """As sets of replicas: a Seal lists the preferred leader first, a plan may not."""
+    """Returns a Seal's targets with their replicas as sets, because a plan may order them differently."""
     return {(target.group, frozenset(target.replicas)) for target in c.targets}
 
 

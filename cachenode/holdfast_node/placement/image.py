@@ -1,7 +1,8 @@
 """Snapshots of the placement state: a frozen image, and the builder that restores one.
 
-Invariants: equal states give equal chunks. A builder that finishes holds exactly the frozen state, checked by
-row count and digest over all chunks. A builder that raises is discarded. Files and transfer: holdfast_raft.
+Equal states produce equal chunks. A builder that finishes holds exactly the frozen state, which is verified
+by a row count and a digest over all chunks. A builder that raises is discarded. holdfast_raft stores and
+transfers the snapshots.
 """
 
 from __future__ import annotations
@@ -28,21 +29,21 @@ from holdfast_node.v1 import snapshot_pb2
 
 FORMAT = 2
 LEVEL_FORMAT = 3
-"""Used above feature level 0. The level in the head then decides what else the chunks may contain."""
+"""The snapshot format above feature level 0. The level in the head decides what the chunks may contain."""
 ROWS_PER_CHUNK = 64
-"""Keeps chunks below 256 KiB: a plan with long keys takes some KiB."""
+"""The rows per chunk. A plan with long keys takes a few KiB, so chunks stay below 256 KiB."""
 _SIZE = struct.Struct("<I")
 
 
 class Image:
-    """A state at one moment. holdfast_raft.state_machine.Image."""
+    """A frozen copy of the state, which implements holdfast_raft.state_machine.Image."""
 
     def __init__(self, content: Content) -> None:
         self._content: Content | None = Content()
         content.copy_into(self._content)
 
     def chunks(self) -> Iterator[bytes]:
-        """The state in pieces."""
+        """Serializes the frozen state in chunks."""
         assert self._content is not None, "the image was released"
         return chunks_of(self._content)
 
@@ -55,12 +56,12 @@ class Image:
         yield whole.hexdigest()
 
     def release(self) -> None:
-        """Ends the freeze. Idempotent."""
+        """Drops the frozen state. Calling this again does nothing."""
         self._content = None
 
 
 def chunks_of(content: Content) -> Iterator[bytes]:
-    """The chunks of a snapshot."""
+    """Yields the chunks of a snapshot, ending with a tail that has the row count and digest."""
     whole, rows = hashlib.sha256(), 0
     for chunk in _parts(content):
         data: bytes = chunk.SerializeToString()
@@ -119,7 +120,7 @@ def _chunked(name: str, messages: Iterator[Any]) -> Iterator[pb.PlacementChunk]:
 
 
 class Builder:
-    """Restores a state. After `finish` it is in `content`. holdfast_raft.state_machine.Builder."""
+    """Restores a snapshot into `content`. It implements holdfast_raft.state_machine.Builder."""
 
     def __init__(self) -> None:
         self.content = Content()
@@ -130,7 +131,7 @@ class Builder:
         self._is_done = False
 
     def feed(self, chunk: bytes) -> None:
-        """Takes the next chunk. Raises CorruptImageError."""
+        """Reads the next chunk, and raises CorruptImageError if it is invalid."""
         try:
             self._take(pb.PlacementChunk.FromString(chunk))
         except (WireError, ValueError) as problem:

@@ -1,9 +1,10 @@
-"""How namespaces are created, changed and deleted.
+"""The rules by which namespaces are created, changed and deleted.
 
-Invariant: the shards of a namespace cover all its keys from its creation on, each with a new group id.
+The shards of a namespace cover all its keys from its creation on, each with a new group id.
+policies/node_choice.py chooses the nodes for these first shards.
+
 Deleting a namespace removes its shards from the map immediately. Nodes remove the replicas when they receive
-the order. A write that such a replica accepts until then is lost with the namespace. Which nodes get the
-first shards: policies/node_choice.py.
+the order. A write that such a replica accepts until then is lost with the namespace.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def create(content: Content, c: CreateNamespace) -> Result:
 
 
 def _with_new_consumers(saved: Namespace, first_id: int) -> Namespace | Refusal:
-    """The consumers of a backup have lost their queues. New ids tell their users so."""
+    """Gives a backup's consumers new ids, which tells their users that the queues were lost."""
     namespace = saved._replace(consumers=())
     for number, each in enumerate(saved.consumers, first_id):
         consumers = _changed_consumers(namespace, each, "", number)
@@ -68,7 +69,7 @@ def _with_new_consumers(saved: Namespace, first_id: int) -> Namespace | Refusal:
 
 
 def without(content: Content, name: str) -> Content | Refusal:
-    """The content as it would be without a namespace. Changes nothing."""
+    """Returns the content as it would be without a namespace, leaving the original unchanged."""
     if name not in content.namespaces:
         return content
     rest = Content()
@@ -78,7 +79,7 @@ def without(content: Content, name: str) -> Content | Refusal:
 
 
 def creation_problem(content: Content, namespace: Namespace, parts: Sequence[Part]) -> Refusal | None:
-    """Why a namespace with these shards cannot be created."""
+    """Returns why a namespace with these shards cannot be created, or None if it can."""
     problem = namespace_problem(namespace)
     if problem is not None:
         return problem
@@ -94,7 +95,7 @@ def creation_problem(content: Content, namespace: Namespace, parts: Sequence[Par
 
 
 def shard_count_problem(content: Content, more: int) -> Refusal | None:
-    """Why the cluster has no room for so many more shards."""
+    """Returns a refusal if `more` shards would exceed the cluster's limit."""
     if len(content.shards) + more <= SHARDS_MAX:
         return None
     return _invalid(
@@ -104,7 +105,7 @@ def shard_count_problem(content: Content, more: int) -> Refusal | None:
 
 
 def tiling_problem(namespace: Namespace, parts: Sequence[Part], start: bytes, end: bytes) -> Refusal | None:
-    """Why the parts do not cover [start, end) exactly once, in order, with every unit in one part."""
+    """Returns a refusal unless the parts cover [start, end) exactly, in order, without dividing a unit."""
     if not parts or parts[0].start != start or parts[-1].end != end:
         return _invalid("cuts", "the parts must start and end with the whole range")
     for left, right in itertools.pairwise(parts):
@@ -120,7 +121,7 @@ def tiling_problem(namespace: Namespace, parts: Sequence[Part], start: bytes, en
 
 
 def cut_problem(namespace: Namespace, cut: bytes) -> Refusal | None:
-    """Why no shard can start at `cut`."""
+    """Returns why no shard can start at `cut`, or None if one can."""
     if len(cut) > KEY_BYTES_MAX:
         return _invalid("cuts", f"a cut has at most {KEY_BYTES_MAX} bytes, not {len(cut)}")
     if namespace.units.may_cut(cut):
@@ -145,7 +146,7 @@ def _replicas_problem(content: Content, parts: Sequence[Part]) -> Refusal | None
 
 
 def namespace_problem(namespace: Namespace) -> Refusal | None:
-    """Why the settings of a namespace are invalid; None: they are valid."""
+    """Returns why a namespace's settings are invalid, or None if they are valid."""
     name = namespace.name
     if not NAMESPACE.match(name):
         return _invalid(
@@ -204,7 +205,10 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
 
 
 def _mirror_problem(found: Namespace, changed: Namespace) -> Refusal | None:
-    """A mirror has no consumers: they would not learn how old its changes are, or which were only cached."""
+    """Returns a refusal if the change would leave a mirror with consumers.
+
+    They could not tell how old the mirror's changes are, or which were only cached.
+    """
     if not (changed.mirror.is_copy and changed.consumers):
         return None
     names = ", ".join(each.name for each in changed.consumers)
@@ -221,7 +225,7 @@ def _mirror_problem(found: Namespace, changed: Namespace) -> Refusal | None:
 def _changed_consumers(
     namespace: Namespace, asked: Consumer | None, dropped: str, new_id: int
 ) -> tuple[Consumer, ...] | Refusal:
-    """Its consumers with the one that is asked for, and without the one with the name `dropped`."""
+    """Returns the namespace's consumers with `asked` added or updated, and `dropped` removed."""
     kept = {each.name: each for each in namespace.consumers if each.name != dropped}
     if asked is None:
         return tuple(kept.values())
@@ -260,7 +264,7 @@ def delete(content: Content, c: DeleteNamespace) -> Result:
 
 
 def consumers_problem(namespace: Namespace) -> Refusal | None:
-    """Why a namespace must not be deleted or replaced."""
+    """Returns a refusal if the namespace has consumers, and so cannot be deleted or replaced."""
     if not namespace.consumers:
         return None
     message = has_consumers_text(namespace.name, [each.name for each in namespace.consumers])
@@ -288,7 +292,7 @@ def _remove(content: Content, name: str) -> Result:
 
 
 def unknown_namespace(content: Content, name: str) -> Refusal:
-    """The refusal for an unknown namespace."""
+    """Builds the refusal for an unknown namespace."""
     known = ", ".join(sorted(content.namespaces)[:8]) or "none"
     return Refusal(
         Reason.UNKNOWN_NAMESPACE, f"there is no namespace {name[:80]!r}; the namespaces are: {known}", "name"

@@ -102,11 +102,14 @@ class DiskReport(NamedTuple):
     spare_bytes: int = 0
 
     def takes(self, size_bytes: int, coming_bytes: int = 0) -> bool:
-        """Whether one more replica and its next snapshot fit beside those that come, if caches make room."""
+        """Returns whether another replica and its next snapshot fit, assuming that caches evict.
+
+        `coming_bytes` is the size of the replicas that are already on their way to the node.
+        """
         return not self.is_out and self.kept_bytes + coming_bytes + 2 * size_bytes <= self.keys_bytes_max
 
     def shortage(self, node: int) -> str:
-        """The message when the node has no room for more keys."""
+        """Returns the error message for a node that has no disk space for more keys."""
         return (
             f"node {node} has no disk space for more keys: delete keys or a namespace, enlarge its disk, or"
             " add nodes"
@@ -124,7 +127,10 @@ class ReplicaMemory(NamedTuple):
 
 
 class MemoryReport(NamedTuple):
-    """The memory of a node, and what it allows its shards; see node_messages.proto. Limit 0: unknown."""
+    """A node's memory use, and what it allows its shards; see node_messages.proto.
+
+    A `limit_bytes` of 0 means that the limit is unknown.
+    """
 
     limit_bytes: int = 0
     used_bytes: int = 0
@@ -141,21 +147,24 @@ class MemoryReport(NamedTuple):
     unpacked_kept_bytes: int = 0
 
     def replica(self, group: int) -> ReplicaMemory | None:
-        """Returns what it reports of this group. `replicas` is sorted."""
+        """Returns the report's entry for this group, or None.
+
+        The search relies on `replicas` being sorted.
+        """
         at = bisect_left(self.replicas, (group,))
         return self.replicas[at] if at < len(self.replicas) and self.replicas[at].group == group else None
 
     def cache_bound(self, namespace: str) -> int:
-        """The memory that the keys of each evicting shard of this namespace may take."""
+        """Returns the memory that the keys of each evicting shard of this namespace may use."""
         return self.cache_bounds.get(namespace, self.cache_bytes_max)
 
     @property
     def keys_percent(self) -> int:
-        """How full its memory for keys is."""
+        """The percentage of the node's key memory that is in use."""
         return 100 * self.keys_bytes // max(1, self.keys_bytes_max)
 
     def shortage(self, node: int) -> str:
-        """What to say when the node has no room for more keys."""
+        """Returns the error message for a node that has no memory for more keys."""
         return (
             f"node {node} has no memory for more keys within its limit of {self.limit_bytes >> 20} MiB:"
             " delete keys, give it more memory, or add nodes"
@@ -163,7 +172,7 @@ class MemoryReport(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """What the clients of the sending node want of a namespace; see node_messages.proto."""
+    """The demand of the sending node's clients on a namespace; see node_messages.proto."""
 
     namespace: str
     operations_per_s: float = 0.0
@@ -304,7 +313,7 @@ class StoreLevelOrder(NamedTuple):
 
 
 class NodeMetadata(NamedTuple):
-    """A node of the cluster. peer_port 0: the default."""
+    """A member of the cluster. A `peer_port` of 0 selects the default."""
 
     id: int
     address: str
@@ -314,17 +323,17 @@ class NodeMetadata(NamedTuple):
 
 
 class ClusterMetadata(NamedTuple):
-    """What every node should know of the cluster.
+    """What every node should know about the cluster.
 
     Attributes:
-        map: the shard map.
-        nodes: all members.
-        placement: ids of the nodes with a replica of the placement group.
-        namespaces: with the policies of their shards.
-        placement_group: id of the placement group; 0: unknown.
-        level: the active feature level.
-        incarnation: of the cluster; 0 at level 0.
-        splits_by_size: the planner splits large shards. False below feature level 7.
+        map: The shard map.
+        nodes: All members.
+        placement: The ids of the nodes that have a replica of the placement group.
+        namespaces: The namespaces, with the policies of their shards.
+        placement_group: The id of the placement group, or 0 if it is unknown.
+        level: The active feature level.
+        incarnation: The cluster's incarnation, which is 0 at level 0.
+        splits_by_size: Whether the planner splits large shards. Always False below feature level 7.
     """
 
     map: ShardMap
@@ -347,7 +356,7 @@ class AccessPoll(NamedTuple):
 
 
 class AccessUpdate(NamedTuple):
-    """The rows of the access table that changed after version `base`; 0: all rows."""
+    """The rows of the access table that changed after version `base`, or all rows if `base` is 0."""
 
     base: int
     version: int
@@ -382,10 +391,10 @@ class ReplicaDescriptor(NamedTuple):
     replicas: tuple[int, ...]
     plan: int = 0
     sources: tuple[OtherSource, ...] = ()
-    units: Units | None = None  # of a hashed namespace
+    units: Units | None = None  # set only for a hashed namespace
 
 
-# The name of each in NodeMessage, or in Order. Its protobuf message has the name of its class.
+# The field name of each class in NodeMessage or Order. Each protobuf message is named after its class.
 _MESSAGES: dict[Any, str] = {
     Report: "report",
     ClusterMetadata: "cluster_metadata",
@@ -412,7 +421,6 @@ _KINDS: dict[str, Any] = {name: kind for kind, name in (_MESSAGES | _ORDERS).ite
 
 
 def encode(message: NodeMessage) -> bytes:
-    """The bytes of a message."""
     body: Any
     if isinstance(message, Report):
         memory = write(pb.MemoryReport, message.memory, replicas=None) if message.memory.limit_bytes else None
@@ -429,7 +437,7 @@ def encode(message: NodeMessage) -> bytes:
 
 
 def decode(data: bytes) -> NodeMessage:
-    """The message that the bytes encode. Raises UnreadableMessage."""
+    """Decodes a message, or raises UnreadableMessage."""
     try:
         envelope = pb.NodeMessage.FromString(data)
         name = envelope.WhichOneof("message")
@@ -448,12 +456,12 @@ def decode(data: bytes) -> NodeMessage:
 
 
 def encode_descriptor(replica: ReplicaDescriptor) -> bytes:
-    """The bytes that a creation record holds about its replica."""
+    """Encodes a descriptor for a replica's creation record."""
     return write(pb.ReplicaDescriptor, replica).SerializeToString()
 
 
 def decode_descriptor(data: bytes) -> ReplicaDescriptor:
-    """What a creation record holds about its replica. Raises UnreadableMessage."""
+    """Decodes the descriptor in a replica's creation record, or raises UnreadableMessage."""
     try:
         return read(ReplicaDescriptor, pb.ReplicaDescriptor.FromString(data))
     except (WireError, ValueError) as problem:
@@ -462,18 +470,18 @@ def decode_descriptor(data: bytes) -> ReplicaDescriptor:
 
 @lru_cache(maxsize=1)
 def _write_replicas(replicas: tuple[ReplicaReport, ...]) -> bytes:
-    """A Report with only these replicas. An idle node reports the same ones again and again."""
+    """Encodes a Report with only these replicas. The result is cached because an idle node repeats them."""
     return write(pb.Report, Report(0, 0, replicas), memory=None).SerializeToString()
 
 
 @lru_cache(maxsize=16)
 def _read_replicas(data: bytes) -> tuple[ReplicaReport, ...]:
-    """The reverse of `_write_replicas`, for the latest reports of several nodes."""
+    """Decodes the output of `_write_replicas`, caching the latest reports of several nodes."""
     return read(Report, pb.Report.FromString(data)).replicas
 
 
 def _read_report(message: pb.Report) -> Report:
-    """Clears all fields of `message` but its replicas."""
+    """Converts a Report message, and in doing so clears all its fields except the replicas."""
     report = read(Report, message, replicas=())
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":
@@ -482,7 +490,11 @@ def _read_report(message: pb.Report) -> Report:
 
 
 def _write_order(order: Order) -> pb.Order:
-    """The plan stands beside the act. An act that has one field is that number, and has no message."""
+    """Converts an order to its protobuf message.
+
+    The plan id is stored beside the `act` field. An act with a single field is stored as that number, without
+    a message.
+    """
     form = getattr(pb, type(order).__name__, None)
     act: dict[str, Any] = {_ORDERS[type(order)]: write(form, order, plan=None) if form else order[-1]}
     return pb.Order(plan=getattr(order, "plan", 0), **act)
@@ -498,7 +510,7 @@ def _read_order(message: pb.Order) -> Order:
 
 
 def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
-    """Only the map shows which namespaces are hashed."""
+    """Converts a ClusterMetadata message, using its map to tell which namespaces are hashed."""
     shards = map_of(message.map)
     spaces = (read(Namespace, each, hashed=bool(shards.hashed_by(each.name))) for each in message.namespaces)
     return read(ClusterMetadata, message, map=shards, namespaces=tuple(spaces))

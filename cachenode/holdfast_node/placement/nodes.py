@@ -4,7 +4,8 @@ Invariants:
 - An id belongs to one incarnation forever. A node with a new data directory is a new node, and the node that
   had its address before is marked gone.
 - No two members share an address.
-Whether a node is up: policies/reported_loads.py.
+
+Whether a node is up is not stored; see policies/reported_loads.py.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ TEXT_BYTES_MAX = 256
 
 
 def join(content: Content, c: JoinNode) -> Result:
-    """A node joins or returns. It keeps its id, or gets a new one."""
+    """Applies JoinNode. A returning node keeps its id, and a new node is assigned one."""
     problem = _text_problem(c.address, c.zone, c.labels, c.weight)
     if problem is None and not c.incarnation:
         problem = Refusal(
@@ -46,7 +47,7 @@ def join(content: Content, c: JoinNode) -> Result:
 
 
 def _join_new(content: Content, c: JoinNode, there: Node | None) -> Result:
-    """A new data directory joins. there: the node that is known at its address."""
+    """Admits a node with a new data directory. `there` is the node already known at its address."""
     if c.program_level < content.level:
         return Refusal(Reason.CONDITION_FAILED, too_old(c.program_level, content.level), "program_level")
     if there is not None and there.expected:
@@ -63,7 +64,7 @@ def _join_new(content: Content, c: JoinNode, there: Node | None) -> Result:
 
 
 def too_old(program_level: int, level: int) -> str:
-    """Why a program cannot join."""
+    """Returns the error message for a release that is too old to join."""
     return (
         f"the cluster uses feature level {level}, and this program knows levels up to {program_level}:"
         " install the release that the other nodes run"
@@ -71,7 +72,7 @@ def too_old(program_level: int, level: int) -> str:
 
 
 def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
-    """The known node with this incarnation or id; None: it is a new node."""
+    """Returns the node with this incarnation or id, None for a new node, or a refusal."""
     found = next((n for n in content.nodes.values() if n.incarnation == c.incarnation), None)
     if found is None and c.node:
         claimed = content.nodes.get(c.node)
@@ -99,11 +100,14 @@ def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
 
 
 def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -> Result:
-    """A known node returns. Zone, labels and weight stay: only operators change them after the first join."""
+    """Updates the addresses of a returning node.
+
+    Its zone, labels and weight are kept, because only operators change them after the first join.
+    """
     if there is not None and there.id != known.id:
         if not content.level or there.expected:
             return address_taken(c.address, there.id)
-        # They exchange addresses. If the other node is elsewhere, it reports that itself.
+        # The two nodes swap addresses. If the other node is really elsewhere, it reports that itself.
         content.nodes[there.id] = there._replace(
             address=known.address, http=known.http, peer_port=known.peer_port
         )
@@ -120,7 +124,7 @@ def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -
 
 
 def address_taken(address: str, node: int) -> Refusal:
-    """The refusal of a node that returns at the address of another one."""
+    """Builds the refusal for a node that returns at another node's address."""
     return Refusal(
         Reason.CONDITION_FAILED,
         f"{address} is the address of node {node}: use another one, or remove that node first",
@@ -233,7 +237,7 @@ def set_node(content: Content, c: SetNode) -> Result:
 
 
 def _changes(content: Content, before: Node, after: Node) -> str:
-    """The differences, for the operator."""
+    """Describes the changes to a node, for the operator."""
     changes = [
         f"{name}: {getattr(before, name)!r} -> {getattr(after, name)!r}"
         for name in ("weight", "zone", "labels")
@@ -261,7 +265,10 @@ def remove(content: Content, c: RemoveNode) -> Result:
 
 
 def removal_problem(content: Content, node: int, down: Collection[int] = ()) -> Refusal | None:
-    """Why a node cannot be removed, and what to do first. down: nodes that are known to be down."""
+    """Returns why a node cannot be removed and what to do first, or None if it can be.
+
+    `down` lists the nodes that are known to be down.
+    """
     found = content.nodes.get(node)
     if found is None:
         return unknown_node(content, node, "node")
@@ -299,6 +306,6 @@ def _breaks(content: Content, replicas: tuple[int, ...], node: int, down: Collec
 
 
 def unknown_node(content: Content, node: int, field: str) -> Refusal:
-    """The refusal for an unknown node."""
+    """Builds the refusal for an unknown node."""
     known = ids(sorted(content.nodes)) or "none"
     return Refusal(Reason.INVALID, f"there is no node {node}; the nodes are: {known}", field)

@@ -1,8 +1,9 @@
-"""A plan: it ends some shards and starts others in their place. The package docstring describes how.
+"""Plans, which end some shards and start others in their place, as the package docstring describes.
 
-Invariant: phases only advance, PREPARE -> SEAL -> RETIRE -> DONE. From PREPARE and SEAL a plan can go to
-CANCELLING, and from there to CANCELLED, or to RETIRE if the log of a source had already decided for the plan.
-When a phase ends: plan_steps.py. Which plans are useful: policies/planner.py.
+Phases only advance: PREPARE -> SEAL -> RETIRE -> DONE. From PREPARE and SEAL a plan can go to CANCELLING, and
+from there to CANCELLED, or to RETIRE if a source's log had already decided for the plan.
+
+plan_steps.py decides when a phase ends, and policies/planner.py decides which plans are useful.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ OPEN = frozenset((Phase.PREPARE, Phase.SEAL, Phase.RETIRE, Phase.CANCELLING))
 
 
 class Source(NamedTuple):
-    """A shard that a plan ends, as it is in the map. replicas: node ids."""
+    """A shard that a plan ends, with its range and node ids as they are in the map."""
 
     group: int
     start: bytes
@@ -45,16 +46,18 @@ class Source(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """See the module docstring.
+    """A split, merge or move, and how far it has progressed.
 
     Attributes:
-        id: never reused; Seal and Abort entries contain it.
-        namespace: of all its shards.
-        sources: ordered by group id. They are sealed in this order, and the log of the last one decides.
-        targets: in key order. Together they cover the same keys as the sources.
-        reason: who requested it, or the policy with its statistics.
-        created_ms, ended_ms: wall clock of the placement leader; ended_ms 0: open.
-        why_cancelled: for the operator; empty: not cancelled.
+        id: A number that is never reused. Seal and Abort entries contain it.
+        namespace: The namespace of all the plan's shards.
+        sources: The shards to end, by group id. They are sealed in this order, and the last one's log
+            decides.
+        targets: The new shards, in key order. Together they cover the same keys as the sources.
+        reason: Who requested the plan, or the policy and its stats.
+        created_ms, ended_ms: Wall clock times of the placement leader. `ended_ms` is 0 while the plan is
+            open.
+        why_cancelled: An explanation for the operator, or empty if the plan was not cancelled.
     """
 
     id: int
@@ -70,7 +73,7 @@ class Plan(NamedTuple):
 
     @property
     def is_open(self) -> bool:
-        """Whether steps of it remain."""
+        """Whether the plan still has steps to take."""
         return self.phase in OPEN
 
     @property
@@ -79,7 +82,7 @@ class Plan(NamedTuple):
         return self.sources[-1]
 
     def newcomers(self) -> tuple[tuple[int, Target], ...]:
-        """(node, target) of each replica whose node lacks a source and therefore must copy."""
+        """Returns (node, target) for each replica whose node lacks a source and must copy it."""
         held = set.intersection(*(set(source.replicas) for source in self.sources))
         return tuple(
             (node, target) for target in self.targets for node in target.replicas if node not in held
@@ -87,7 +90,7 @@ class Plan(NamedTuple):
 
 
 class Part(NamedTuple):
-    """A target before it has a group id. replicas: node ids, the preferred leader first."""
+    """A target that has no group id yet. `replicas` lists node ids, with the preferred leader first."""
 
     start: bytes
     end: bytes
@@ -98,9 +101,9 @@ class Shape(NamedTuple):
     """A proposed plan.
 
     Attributes:
-        sources: groups to end, in any order.
-        targets: in key order.
-        epoch: of the map that the proposal is based on.
+        sources: The groups to end, in any order.
+        targets: The new shards, in key order.
+        epoch: The epoch of the map on which the proposal is based.
     """
 
     kind: Kind

@@ -1,4 +1,4 @@
-"""Decides the next steps of a plan. Pure: the plan and the latest reports in, steps out.
+"""Decides the next steps of a plan, as a pure function of the plan and the latest reports.
 
 The package docstring describes the phases. The log of the last source decides: the targets become valid only
 when a Seal is applied there, and the plan can be dropped only when an Abort is applied there. A report that
@@ -12,7 +12,8 @@ Invariants:
 - The first source of a merge is released only when the last one is known to have applied the Abort.
 - A plan is done only when every target replica has a snapshot of its own, or a later plan has ended its
   group. Until then the sources are kept.
-Who sends the steps: controller.py. What the entries do: cache/state.py.
+
+controller.py sends the steps, and cache/state.py applies the resulting entries.
 Source: docs/design/placement.md#splits-merges-and-moves; Lamport, Malkhi & Zhou, "Reconfiguring a State
 Machine" (2010).
 """
@@ -30,7 +31,7 @@ from holdfast_node.placement.plan import Kind, Phase, Plan, Source
 COPY_BEHIND_BYTES_MAX = 1024 * 1024
 """How far a copy may be behind when the Seal is proposed. Clients wait while the rest is copied."""
 REPORT_AGE_MS_MAX = 1000
-"""An older report does not show that a copy or replica keeps up."""
+"""The age above which a report no longer shows that a copy or replica keeps up."""
 MERGE_STALE_MS_MAX = 300
 """Maximum staleness of the replicas of a merge: two heartbeats each way, at their default length. With longer
 heartbeats, a node reports this value for a replica that keeps up.
@@ -38,16 +39,16 @@ heartbeats, a node reports this value for a replica that keeps up.
 
 
 class ReplicaFacts(NamedTuple):
-    """A replica, from the latest report of its node.
+    """A replica's status, from the latest report of its node.
 
     Attributes:
-        leads: whether it leads and has applied every entry of earlier terms.
-        applied: index.
-        sealed: the plan whose Seal ended it; 0: none. seal_index, seal_term: the log position of that Seal.
-        max_aborted_plan: the highest plan id that was aborted in its log.
-        has_own_snapshot: whether it can be opened after a restart without the files of its sources.
-        staleness_ms: upper bound for the age of its applied state; -1: unknown.
-        report_age_ms: age of the report.
+        leads: Whether the replica leads and has applied every entry of earlier terms.
+        applied: The applied index.
+        sealed: The plan whose Seal ended the replica, or 0.
+        seal_index, seal_term: The log position of that Seal.
+        max_aborted_plan: The highest plan id that was aborted in the replica's log.
+        has_own_snapshot: Whether the replica can be opened after a restart without its sources' files.
+        staleness_ms: An upper bound on the age of the applied state, or -1 if unknown.
     """
 
     leads: bool = False
@@ -65,8 +66,9 @@ class CopyFacts(NamedTuple):
     """An unfinished copy, from the latest report of its node.
 
     Attributes:
-        durable: whether everything received so far is on disk.
-        started: False: an earlier process of the node left it, and it must be ordered again.
+        durable: Whether everything received so far is on disk.
+        started: False if an earlier process of the node left the copy behind, so that it must be ordered
+            again.
     """
 
     durable: bool = False
@@ -77,7 +79,7 @@ class CopyFacts(NamedTuple):
 
 
 class Facts(NamedTuple):
-    """The latest reports, by (group, node); and the targets that a later plan has already ended."""
+    """The latest reports by (group, node), and the targets that a later plan has already ended."""
 
     replicas: Mapping[tuple[int, int], ReplicaFacts] = {}
     copies: Mapping[tuple[int, int], CopyFacts] = {}
@@ -143,7 +145,7 @@ class Next(NamedTuple):
 
 
 def advance(plan: Plan, facts: Facts) -> Next:
-    """The next steps of an open plan."""
+    """Returns the next steps of an open plan."""
     if plan.phase is Phase.PREPARE:
         return _prepare(plan, facts)
     if plan.phase is Phase.SEAL:
@@ -244,12 +246,12 @@ def _reports_of(source: Source, facts: Facts) -> Iterator[ReplicaFacts]:
 
 
 def _is_aborted(plan: Plan, source: Source, facts: Facts) -> bool:
-    """Whether the source has applied an Abort or Unseal of this plan, after which it refuses the Seal."""
+    """Returns whether the source has applied this plan's Abort or Unseal, and so refuses its Seal."""
     return any(known.max_aborted_plan >= plan.id for known in _reports_of(source, facts))
 
 
 def _is_sealed(plan: Plan, source: Source, facts: Facts) -> bool:
-    """Whether the source has applied the Seal of this plan, and no Unseal."""
+    """Returns whether the source has applied this plan's Seal, and no Unseal."""
     sealed = any(known.sealed == plan.id for known in _reports_of(source, facts))
     # A replica that lags may still report a Seal that an Unseal has lifted.
     return sealed and not _is_aborted(plan, source, facts)
@@ -261,7 +263,7 @@ def _sealed_at(plan: Plan, source: Source, facts: Facts) -> OtherSource:
 
 
 def _leader(source: Source, facts: Facts) -> int | None:
-    """The leader, by the most recent report."""
+    """Returns the source's leader according to the most recent report, or None."""
     leading = [
         (known.report_age_ms, node)
         for node in source.replicas
@@ -271,7 +273,7 @@ def _leader(source: Source, facts: Facts) -> int | None:
 
 
 def _not_ready(plan: Plan, facts: Facts) -> str:
-    """Why the plan cannot be sealed yet; '': it can."""
+    """Returns why the plan cannot be sealed yet, or '' if it can."""
     for source in plan.sources:
         if _leader(source, facts) is None:
             return f"{group_text(source.group, plan.namespace)} has no leader"
@@ -289,7 +291,7 @@ def _not_ready(plan: Plan, facts: Facts) -> str:
 
 
 def _missing_majority(plan: Plan, target: Target, facts: Facts) -> str:
-    """Why a Seal would leave the target without a majority; '': it would not.
+    """Returns why a Seal would leave the target without a majority, or '' if it would not.
 
     A source that is new itself may still lack replicas. A node without one that does not copy either cannot
     start its replica of the target.
@@ -306,7 +308,7 @@ def _missing_majority(plan: Plan, target: Target, facts: Facts) -> str:
 
 
 def _copy_missing(node: int, target: Target, facts: Facts) -> str:
-    """Why the copy of a new replica is not ready; '': it is."""
+    """Returns why the copy for a new replica is not ready, or '' if it is."""
     copy = facts.copies.get((target.group, node))
     missing = ""
     if (target.group, node) in facts.replicas:
@@ -325,7 +327,10 @@ def _copy_missing(node: int, target: Target, facts: Facts) -> str:
 
 
 def _merge_not_ready(plan: Plan, facts: Facts) -> str:
-    """Which replica lags; '': none. A lagging replica would delay the clients of both shards."""
+    """Describes a lagging replica of the merge's sources, or returns '' if there is none.
+
+    A lagging replica would delay the clients of both shards.
+    """
     for source in plan.sources:
         for node in source.replicas:
             known = facts.replicas.get((source.group, node))

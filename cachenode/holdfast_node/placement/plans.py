@@ -6,7 +6,8 @@ Invariants:
 - Phases change only in the order of plan.py. A retried or late command changes nothing.
 - Entering RETIRE replaces the sources by the targets and increases the epoch, in one step. For a plan over
   the placement group its Seal does this (group_handover.py), never an Advance.
-When a phase is due: plan_steps.py.
+
+plan_steps.py decides when a phase is due.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def start(content: Content, c: StartPlan) -> Result:
 def as_plan(
     content: Content, shape: Shape, plan: int = 0, first_group: int = 0, reason: str = "", when_ms: int = 0
 ) -> Plan:
-    """The plan for a valid shape. Without ids: a preview."""
+    """Builds the plan for a valid shape. Without ids, the result serves as a preview."""
     return Plan(
         id=plan,
         kind=shape.kind,
@@ -83,7 +84,7 @@ def _first(content: Content, shape: Shape) -> ShardRow:
 
 
 def shape_problem(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
-    """Why the shape cannot become a plan now; None: it can."""
+    """Returns why the shape cannot become a plan now, or None if it can."""
     if shape.epoch != content.epoch:
         return Refusal(
             Reason.CONDITION_FAILED,
@@ -126,7 +127,7 @@ def _sources_problem(content: Content, shape: Shape) -> Refusal | None:
 
 
 def source_problem(content: Content, group: int, kind: Kind, field: str = "") -> Refusal | None:
-    """Why no plan can end this shard now."""
+    """Returns why no plan can end this shard now, or None if one can."""
     if group == content.placement.group and kind is not Kind.MOVE:
         return Refusal(
             Reason.INVALID,
@@ -176,7 +177,7 @@ def _targets_problem(content: Content, shape: Shape) -> Refusal | None:
 
 
 def merge_problem(left: ShardRow, right: ShardRow) -> Refusal | None:
-    """Why two shards cannot be merged."""
+    """Returns why two shards cannot be merged, or None if they can."""
     if left.namespace != right.namespace or not left.end or left.end != right.start:
         return Refusal(
             Reason.INVALID,
@@ -351,7 +352,7 @@ _WHY_NOT = {
 
 
 def unknown_plan(content: Content, plan: int) -> Refusal:
-    """The plan does not exist, or is no longer stored."""
+    """Builds the refusal for a plan that does not exist or is no longer stored."""
     if 0 < plan < content.next_plan:
         return Refusal(
             Reason.INVALID,

@@ -1,8 +1,9 @@
-"""One replica of the placement group: PlacementState as a state machine for holdfast_raft.
+"""A replica of the placement group, which runs PlacementState as a holdfast_raft state machine.
 
-Invariants: only applied commands change the state. While there is no map, the leader proposes the first one.
-After its Seal is applied, the replica no longer `leads`, even if its Raft group has a leader. What commands
-do: state.py. How plans are carried out: controller.py.
+Only applied commands change the state. While there is no map, the leader proposes the first one. After its
+Seal is applied, the replica no longer `leads`, even if its Raft group has a leader.
+
+state.py applies the commands, and controller.py carries out the plans.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ logger = logging.getLogger(__name__)
 PROPOSAL_WITHIN = 2.0
 
 Done = Callable[[Any], None]
-"""Called once, with the result or a RaftError."""
+"""A callback that is called once, with the result or a RaftError."""
 
 
 class PlacementReplica:
-    """See the module docstring. A holdfast_raft.state_machine.StateMachine."""
+    """The placement group's implementation of holdfast_raft.state_machine.StateMachine."""
 
     def __init__(
         self,
@@ -46,14 +47,14 @@ class PlacementReplica:
         state: PlacementState | None = None,
         sealing: Callable[[PlacementReplica], None] = lambda _: None,
     ) -> None:
-        """Makes a replica without a group; `bind` provides it.
+        """Creates a replica without a Raft group, which `bind` provides later.
 
         Args:
-            entry: its group and nodes, in the form of a map entry.
-            bootstrap: the command that creates the first map; None: this replica never proposes it.
-            clock: monotonic seconds.
-            state: the initial state, derived from the former placement group; None: empty.
-            sealing: called when a Seal was applied, or restored from a snapshot.
+            entry: The replica's group and nodes, in the form of a map entry.
+            bootstrap: The command that creates the first map, or None if this replica never proposes it.
+            clock: The source of monotonic time.
+            state: The initial state derived from the previous placement group, or None to start empty.
+            sealing: Called when a Seal has been applied, or restored from a snapshot.
         """
         self.entry = entry
         self.state = state or PlacementState()
@@ -95,7 +96,7 @@ class PlacementReplica:
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:
         """Proposes a Seal or an Abort of this group; see `RaftGroup.propose`."""
-        if isinstance(command, Unseal):  # of merges only
+        if isinstance(command, Unseal):  # only merges unseal
             done(Superseded("the placement group is never merged"))
             return
         self.group.propose(commands.encode(command), None, deadline, done)

@@ -1,10 +1,11 @@
-"""The state machine of the placement group: commands in, answers out.
+"""The state machine of the placement group.
 
 `apply` is total and deterministic. It answers an invalid command with a `Refusal`, and a refused command
-changes nothing. Only an entry that cannot be decoded raises an error, which stops the replica. Invariants:
-those of content.py; a state restored from a snapshot behaves like the original under every further command.
-The rules of each command: nodes.py, namespaces.py, plans.py, group_handover.py. Which plans are useful:
-policies/planner.py.
+changes nothing. Only an entry that cannot be decoded raises an error, which stops the replica. The invariants
+of content.py hold, and a state restored from a snapshot behaves like the original under every further
+command.
+
+The rules for the commands are in nodes.py, namespaces.py, plans.py and group_handover.py.
 """
 
 from __future__ import annotations
@@ -45,14 +46,14 @@ __all__ = ["REPLICAS_USUAL", "PlacementState"]
 
 
 class PlacementState(Content):
-    """See the module docstring."""
+    """The placement group's content, with methods to apply commands and take snapshots."""
 
     def apply_entry(self, data: bytes, position: tuple[int, int] = (0, 0)) -> Result:
         """Applies the entry at log position (index, term). Raises UnknownEntryError."""
         return self.apply(decode(data), position)
 
     def apply(self, command: Command, position: tuple[int, int] = (0, 0)) -> Result:
-        """Applies a command; a Refusal changes nothing. position: in the log, which a Seal records."""
+        """Applies a command, or returns a Refusal and changes nothing. A Seal records its log `position`."""
         if not self.epoch and not isinstance(command, Bootstrap):
             return Refusal(
                 Reason.CONDITION_FAILED,
@@ -65,7 +66,7 @@ class PlacementState(Content):
         return self._moved() or _RULES[type(command)](self, command)
 
     def _moved(self) -> Refusal | None:
-        """Why a sealed state accepts no command. NOT_LEADER lets the caller ask the new group."""
+        """Returns a NOT_LEADER refusal if the state is sealed, so that the caller asks the new group."""
         if self.sealed is None:
             return None
         target = self.sealed.targets[0]
@@ -75,13 +76,13 @@ class PlacementState(Content):
         )
 
     def preview(self, command: Command) -> Result:
-        """The answer that `apply` would give now. Changes nothing."""
+        """Returns the result that `apply` would give now, without changing anything."""
         copy = PlacementState()
         self.copy_into(copy)
         return copy.apply(command)
 
     def cut(self, start: bytes, end: bytes, source: int) -> PlacementState:  # noqa: ARG002 - part of ReplicaState
-        """The first state of the new placement group; this is the sealed state of the old one.
+        """Derives the first state of the new placement group from this sealed state.
 
         It is the same on every replica and at any later time, because a sealed state does not change.
         """
@@ -99,18 +100,18 @@ class PlacementState(Content):
         return False
 
     def freeze(self) -> Image:
-        """An image of the current state. Later commands do not change it."""
+        """Returns an image of the current state, which later commands do not change."""
         return Image(self)
 
     @staticmethod
     def restored(builder: Builder) -> PlacementState:
-        """The state that a finished builder holds."""
+        """Returns the state that a finished builder holds."""
         state = PlacementState()
         builder.content.copy_into(state)
         return state
 
     def digest(self) -> str:
-        """Digest of the whole state; equal states have equal digests."""
+        """Returns a digest of the whole state. Equal states have equal digests."""
         *_, digest = self.freeze().digest_steps()
         return digest
 
@@ -141,7 +142,8 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
         content.access = content.access.changed(FIRST_RIGHTS)
     if c.awaits_restore:
         content.access = content.access.changed(awaiting_restore(founder_only=c.has_rights))
-        # Above all that clients of the lost cluster have seen, also those that do not know incarnations.
+        # The counters start above anything that the lost cluster's clients have seen, because some clients do
+        # not know about incarnations.
         content.epoch = content.next_plan = c.incarnation // 1_000_000
         content.next_group += content.epoch
     return Answer(content.step_epoch(), "the cluster has its first map")

@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 
 
 def keep_running(stack: contextlib.AsyncExitStack, *works: Coroutine[Any, Any, None]) -> None:
-    """Starts a task for each work. `stack` cancels them. A failure is logged, and the node continues."""
+    """Runs each coroutine as a task until `stack` closes. A failure is logged, and the node continues."""
     for work in works:
         task = asyncio.create_task(work)
         task.add_done_callback(_log_failure)

@@ -12,7 +12,7 @@ from holdfast_node.shard.watcher import WatchBudget
 
 
 def fit_buffers(context: NodeContext, server: Server, watches: WatchBudget, free_bytes: int) -> None:
-    """Sets every limit to the share of its usual value that suits so much free memory."""
+    """Scales every buffer limit according to the amount of free memory."""
     streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
     bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
     if streams_share == server.calls.share and bytes_share == context.buffers_share:

@@ -18,7 +18,7 @@ from holdfast_node.node.addresses import AddressBook
 
 
 class CallerReview:
-    """Knows which callers are nodes, and has connections checked again when fewer callers are trusted."""
+    """Tracks which callers are nodes, and rechecks open connections when trust is withdrawn."""
 
     def __init__(
         self,
@@ -44,11 +44,11 @@ class CallerReview:
         return proof in self._nodes_by_proof
 
     def node_of(self, proof: bytes) -> int:
-        """0: the proof belongs to no member."""
+        """Returns the member to which a proof belongs, or 0 if there is none."""
         return self._nodes_by_proof.get(proof, 0)
 
     def review_soon(self) -> None:
-        """Not immediately: the driver may be in the middle of its turn."""
+        """Schedules a review instead of running it now, since the driver may be in the middle of a turn."""
         asyncio.get_running_loop().call_soon(self.review)
 
     def review(self) -> None:

@@ -28,18 +28,23 @@ from holdfast_node.shard.shard import Shard
 CHECK_S: Final = 1.0
 SHARD_BYTES_MIN: Final = MIB
 WRITTEN_BYTES_MIN: Final = 4 * MIB
-"""Between two examinations of a shard."""
+"""The minimum number of bytes written to a shard between two examinations."""
 UNCHANGED_ROUNDS: Final = 4
-"""If an examination has changed nothing, the next waits until each key could have been written this often."""
+"""The writes per key to wait for after an examination that changed nothing."""
 KEY_BYTES: Final = 64
-"""About the memory of a key besides its value. A gain must be large beside that too."""
+"""The approximate memory of a key without its value, which counts when a gain is judged."""
 SAMPLE_PAGES, SAMPLE_BYTES = 64, MIB // 2
 TRIAL_STEP: Final = 4
-"""One of so many values is left out of the training, to try the dictionary on."""
+"""The stride at which values are held out of the training, to test the dictionary on."""
 
 
 class _Examination(NamedTuple):
-    """progress: as `_progress`. writes: until the next one."""
+    """The record of a shard's last examination.
+
+    Attributes:
+        progress: The value of `_progress` at that time.
+        writes: The number of writes until the next examination.
+    """
 
     progress: int
     writes: int
@@ -47,7 +52,7 @@ class _Examination(NamedTuple):
 
 
 class Compression:
-    """See the module docstring."""
+    """The background task that trains dictionaries and recompresses the local shards."""
 
     def __init__(self, core: NodeCore) -> None:
         self._core = core
@@ -75,7 +80,10 @@ class Compression:
             self._examined[shard] = _Examination(_progress(shard), writes, state.pages.compressed_count > 0)
 
     def _is_due(self, shard: Shard) -> bool:
-        """It is due early if it has lost its dictionary, or on a full node, which may take no more writes."""
+        """Returns whether the shard has taken enough writes to be examined again.
+
+        It is due early if it has lost its dictionary, or if the node is full and may accept no more writes.
+        """
         state, last = shard.state, self._examined.get(shard)
         if last is None or (last.was_compressed and not state.pages.compressed_count):
             return True
@@ -93,7 +101,10 @@ class Compression:
         return not memory.is_full and memory.used_bytes <= HIGH_SHARE * memory.limit_bytes
 
     async def _better_dictionary(self, shard: Shard) -> Dictionary | None:
-        """Prefers that of another shard of the namespace, because each takes memory and the CPU's cache."""
+        """Returns a dictionary that would make the shard clearly smaller, or None.
+
+        One that the namespace already uses is preferred, because each dictionary takes memory and CPU cache.
+        """
         sampled = await collect_in_slices(shard.state.pages.sample(SAMPLE_PAGES, SAMPLE_BYTES))
         sampled = [(value, size) for value, size in sampled if len(value) in VALUE_BYTES]
         if not (trial := sampled[::TRIAL_STEP]):
@@ -107,7 +118,11 @@ class Compression:
         return best
 
     def _used_in(self, namespace: str) -> Dictionary | None:
-        """The map decides, because replicas of a deleted namespace of this name may still be here."""
+        """Returns a dictionary that a local shard of the namespace uses, or None.
+
+        Only shards in the map count, because replicas of a deleted namespace with this name may still be
+        here.
+        """
         groups = {entry.group for entry in self._core.routing.map.shards if entry.namespace == namespace}
         shards = self._core.local_replicas.shards
         used = (shard.state.pages.first_dictionary() for n, shard in shards.items() if n in groups)
@@ -130,7 +145,10 @@ class Compression:
 
 
 def _progress(shard: Shard) -> int:
-    """Grows with each write. A restore adds keys without revisions."""
+    """Returns a counter that grows with each write.
+
+    It includes the key count, because a restore adds keys without revisions.
+    """
     return shard.state.revision + shard.state.key_count
 
 

@@ -32,11 +32,18 @@ from holdfast_node.shard.shard import Shard
 log = logging.getLogger(__name__)
 
 TOLERANCE: Final = 0.1
-"""The room for keys varies with other files. A smaller change is not stored, and puts no node out."""
+"""The relative change in key capacity that is neither stored nor puts a node out.
+
+The capacity fluctuates with the other files on the disk.
+"""
 
 
 class DiskKeeper:
-    """Divides the disk of this node. reports: of this node and those that share a shard with it."""
+    """Divides this node's disk space among its replicas.
+
+    Attributes:
+        reports: The disk reports of this node and of the nodes that share a shard with it.
+    """
 
     def __init__(self, core: NodeCore, store: HintsByNode, wal: WalOptions) -> None:
         self.reports: dict[int, DiskReport] = {}
@@ -64,7 +71,7 @@ class DiskKeeper:
         return state is not None and state.sealed is not None
 
     def receive(self, node: int, report: DiskReport | None) -> None:
-        """Takes the latest report of a node. None: its program makes none."""
+        """Records a node's latest report, which is None if its release sends no disk reports."""
         if report is None:
             self._heard.pop(node, None)
             return
@@ -76,7 +83,7 @@ class DiskKeeper:
                 self._store.write_by_node(DISK_LIMITS, self._stored)
 
     def check(self, shards: Sequence[ShardFootprints], silent: set[int], elapsed_s: float) -> DiskReport:
-        """Does one round, and returns this node's report. silent: the nodes that count as down."""
+        """Updates all disk reports and returns this node's. `silent` lists the nodes that count as down."""
         me = self._core.node
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
@@ -117,7 +124,10 @@ class DiskKeeper:
         )
 
     def _of_peer(self, node: int, shared: Sequence[Footprint], *, is_silent: bool) -> DiskReport:
-        """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
+        """Returns a peer's report, corrected by the sizes of the local replicas that it shares.
+
+        The peer will have to hold all that data, even if it is behind now.
+        """
         report = self._heard[node]
         most = report.keys_bytes_max
         if is_silent:
@@ -128,7 +138,7 @@ class DiskKeeper:
         )
 
     def why_no_growth(self, members: Sequence[int], silent: set[int]) -> str:
-        """Why a shard on these nodes takes only writes that add nothing. '': it takes all."""
+        """Returns why a shard on these nodes must refuse writes that add data, or '' if it need not."""
         out = [node for node in members if node in self.reports and self.reports[node].is_out]
         if not out or 2 * len({*members} - {*out} - silent) > len(members):
             return ""
@@ -138,7 +148,7 @@ class DiskKeeper:
 
 
 def _of_silent(ceiling_bytes: int) -> DiskReport:
-    """The state of a node that is down."""
+    """Builds the report to assume for a node that is down."""
     history_bytes = ceiling_bytes // division.HISTORIES
     return DiskReport(
         keys_bytes_max=ceiling_bytes, cache_bytes_max=ceiling_bytes, history_bytes_max=history_bytes

@@ -1,4 +1,4 @@
-"""What the state of a shard takes of memory and disk, in the form in which the keepers divide them."""
+"""Measures a shard's memory and disk use, in the form that the keepers need."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ class ShardFootprints(NamedTuple):
     """The sizes of one shard.
 
     Attributes:
-        members: the nodes that hold it.
-        memory, disk: its keys, and then its queues if they count apart. Queues are never evicted.
-        replica: None below feature level 7, where all replicas count the same.
-        unpacked_kept_bytes: the memory that its keys would take in release 0.5.0, if they are never evicted.
+        members: The nodes that hold the shard.
+        memory, disk: The footprint of the keys, followed by that of the queues if they count separately.
+            Queues are never evicted.
+        replica: How well this replica is packed, or None below feature level 7, where all replicas count the
+            same.
+        unpacked_kept_bytes: The memory that the non-evictable data would take in release 0.5.0.
     """
 
     members: Sequence[int]

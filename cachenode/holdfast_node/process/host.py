@@ -1,7 +1,8 @@
-"""Runs several nodes on one host, each in a process, and starts and stops them together.
+"""Runs several nodes on one host, each in its own process, and starts and stops them together.
 
-If the first node ends, all end with its status, as a single node would. A further one is started again: it
-cannot join before the cluster has a majority. No node outlives this process, which alone talks to systemd.
+If the first node exits, the others stop too and the host exits with its status, as a single node would. Any
+other node is restarted, because it cannot join before the cluster has a majority. No node outlives this
+process, which is the only one that talks to systemd.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ from holdfast_node.process.systemd import Inbox
 log = logging.getLogger(__name__)
 
 HEAD_START_S = 1.0
-"""Of the first node."""
+"""How long the other nodes wait after the first node is started."""
 PAUSE_LAST_S = 30.0
 STOP_S = 20.0
-"""A process that has not stopped by then is killed."""
+"""How long a process may take to stop before it is killed."""
 _UNUSED_ID = 65_535
 
 
 def run(config: Config, arguments: Sequence[str]) -> int:
-    """Runs until SIGTERM or SIGINT, and returns the exit status. Raises ConfigError."""
+    """Runs the host's nodes until SIGTERM or SIGINT, and returns the exit status. Raises ConfigError."""
     if not shares_certificate(config):
         message = "the nodes of a host share a certificate: issue it with `holdfast certs node`, without --id"
         raise ConfigError("processes", message)
@@ -64,7 +65,7 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
     def died(process: int, child: Process, pause_s: float) -> None:
         message = "host.process_ended process=%d status=%d: it starts again in %g s"
         log.error(message, process, _status(child), pause_s)
-        inbox.read()  # its last words
+        inbox.read()  # pick up the process's final reports
         has_data = (processes.of_host(config)[process - 1].data_dir / NODE).exists()
         if has_data or config.seeds or inbox.start.serves(1):
             inbox.start.ended(process, _status(child))
@@ -95,7 +96,10 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
 
 
 def shares_certificate(config: Config) -> bool:
-    """Whether further nodes could use the certificate of the first. Raises ConfigError if that one cannot."""
+    """Returns whether the additional nodes could use the first node's certificate.
+
+    Raises ConfigError if the first node cannot use it either.
+    """
     if config.tls is not None:
         NodeCertificates(config)
         try:
@@ -114,13 +118,13 @@ def _owning_shared_port(config: Config) -> contextlib.ExitStack:
 
 
 def _status(ended: Process) -> int:
-    """As a shell gives it."""
+    """Returns a process's exit status as a shell would report it."""
     assert ended.returncode is not None
     return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
 
 
 def end_with_parent() -> None:
-    """In a node's process: shuts it down when its standard input is closed."""
+    """Makes this node's process shut down when the supervisor closes its standard input."""
 
     def wait() -> None:
         os.read(sys.stdin.fileno(), 1)

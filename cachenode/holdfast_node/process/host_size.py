@@ -1,4 +1,4 @@
-"""How many nodes run on this host.
+"""Decides how many nodes run on this host.
 
 With `processes = "auto"`, the first start decides, by the cores, the memory and the disk that it finds. The
 folders `process-2`, ... in the data directory store the number, so a directory that was started with a number
@@ -30,26 +30,29 @@ from holdfast_node.node.data_directory import NODE, REMOVED
 log = logging.getLogger(__name__)
 
 MEMORY_BYTES: Final = 1536 << 20
-"""For each node. With less, its logs and buffers would take more than its keys."""
+"""The memory to allow per node. With less, its logs and buffers would take more than its keys."""
 DISK_BYTES: Final = 2 << 30
-"""For each node, besides its keys: docs/operations/disk.md."""
+"""The disk space to allow per node, not counting its keys. See docs/operations/disk.md."""
 KERNEL_SHARE: Final = 8
-"""One core in so many is left for the kernel's work on network and disk."""
+"""The number of cores out of which one is left for the kernel's network and disk work."""
 _HOSTS_MIN: Final = 3
 _FOLDER: Final = re.compile(r"process-([1-9][0-9]?)(?:\.reset-.*)?")  # `node reset` appends to the name
 
 
 class Room(NamedTuple):
-    """How many nodes fit, and what allows no more."""
+    """The number of nodes that fit, and a description of the limiting resource."""
 
     nodes: int
     bound: str
 
 
 def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> Room:
-    """What the cores and the memory allow now. cpus: those that it may run on; None: ask the system."""
+    """Returns how many nodes the cores and the memory allow now.
+
+    `cpus` defaults to all CPUs that the process may use.
+    """
     cores = len(cpus or operating_system.usable_cpus())
-    hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # one more can join, to replace another
+    hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # allow for a replacement host
     found = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
     if (quota := spare_cpu.quota_cores(root)) is not None:
         found.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
@@ -60,7 +63,7 @@ def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = 
 
 
 def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
-    """The configuration with a number in place of "auto". A first start stores it. Raises ConfigError."""
+    """Replaces `processes = "auto"` with a number, which the first start stores. Raises ConfigError."""
     if not shares_certificate:
         fits = _least(fits, Room(1, "a certificate that was issued with --id"))
     try:
@@ -107,7 +110,10 @@ def include_existing_nodes(config: Config) -> Config:
 
 
 def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Config:
-    """The first node syncs the data directory when it creates itself, and with it these folders."""
+    """Chooses the number of processes, and creates a folder for each additional node.
+
+    The folders become durable when the first node creates itself and syncs the data directory.
+    """
     if not (config.init or config.join or config.seeds):  # the node refuses the empty directory
         return replace(config, processes=1)
     config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -115,7 +121,7 @@ def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Conf
     fits = _least(fits, Room(free // DISK_BYTES, f"{free >> 20} MiB of free disk space"))
     config = replace(config, processes=fits.nodes)
     further = processes.of_host(config)[1:]
-    for folder in left_over:  # of a first start that failed
+    for folder in left_over:  # left by a first start that failed
         with contextlib.suppress(OSError):
             folder.rmdir()
     for node in further:
@@ -125,7 +131,7 @@ def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Conf
 
 
 def _folders(data_dir: Path) -> dict[Path, int]:
-    """Those of the further processes, with their numbers."""
+    """Returns the folders of the additional processes, with their numbers."""
     names = ((folder, _FOLDER.fullmatch(folder.name)) for folder in data_dir.glob("process-*"))
     return {folder: int(name[1]) for folder, name in names if name}
 

@@ -34,7 +34,7 @@ from holdfast_node.recovery.survivor import Survivor
 
 
 def own_hello(config: Config, directory: DataDirectory, wall_ms: int, call_proof: bytes) -> Hello:
-    """How this process introduces itself to its peers. wall_ms: the time of its start."""
+    """Builds the hello with which this process, started at `wall_ms`, introduces itself to peers."""
     return Hello(
         cluster_id=config.cluster_id,
         node=config.node,
@@ -55,10 +55,12 @@ def own_hello(config: Config, directory: DataDirectory, wall_ms: int, call_proof
 
 
 class IdentityRules:
-    """The transport's `PeerListener`. Call `connect` before the transport starts.
+    """Stops this process when a peer shows that it must no longer act as its node.
+
+    This is the transport's `PeerListener`. Call `connect` before the transport starts.
 
     Attributes:
-        displaced: why this process must stop; None while it may run.
+        displaced: Why this process must stop, or None while it may run.
     """
 
     def __init__(
@@ -68,7 +70,10 @@ class IdentityRules:
         stopping: asyncio.Event,
         peer_moved: Callable[[int, str, str], None],
     ) -> None:
-        """stopping: is set together with `displaced`. peer_moved: receives the addresses of peers."""
+        """Creates the listener.
+
+        `stopping` is set together with `displaced`, and `peer_moved` receives the new addresses of peers.
+        """
         self.displaced: DirectoryRefusedError | None = None
         self._config = config
         self._directory = directory

@@ -27,14 +27,16 @@ def _chores_of_a_process(data_dir: Path) -> Chores:
 
 @dataclass(frozen=True)
 class Machine:
-    """The defaults are the real machine. A cluster in virtual time (docs/testing.md) replaces all of them.
+    """The machine facilities that a node uses.
+
+    The defaults are the real ones. A cluster in virtual time (docs/testing.md) replaces all of them.
 
     Attributes:
-        root: the folder with `proc` and `sys`, which tell how much memory and CPU time is left.
-        new_thread: starts a thread for blocking jobs.
-        channels: makes the gRPC channel to another node.
-        chores: given the data directory, returns the tasks that look after the real process.
-        reporter: tells systemd how far the start has come.
+        root: The folder that contains `proc` and `sys`, which show how much memory and CPU time is left.
+        new_thread: Starts a thread for blocking jobs.
+        channels: Creates the gRPC channel to another node.
+        chores: Given the data directory, returns the housekeeping tasks of the real process.
+        reporter: Reports the progress of the start to systemd.
     """
 
     root: Path = Path("/")
@@ -44,5 +46,5 @@ class Machine:
     reporter: Reporter = field(default_factory=Reporter)
 
     def forwarder(self, tls: NodeCertificates | None) -> Forwarder:
-        """The channels of a node with these certificates."""
+        """Creates the channel pool for a node with these certificates."""
         return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None, self.channels)

@@ -13,17 +13,17 @@ from holdfast_node.node.addresses import AddressBook
 
 
 class MemoryGauges:
-    """What a `MemoryKeeper` asks of its process."""
+    """The measurements that a `MemoryKeeper` needs from its process."""
 
     def __init__(self, config: Config, root: Path, addresses: AddressBook, transport: TcpTransport) -> None:
-        """root: see `Machine`."""
+        """Creates the gauges. `root` is the folder that contains `proc` and `sys`."""
         self._config = config
         self._root = root
         self._addresses = addresses
         self._transport = transport
 
     def measure(self, least_bytes: int) -> memory.Use | None:
-        """As `memory.own_limit`. The nodes of one host share its free memory."""
+        """Returns this process's memory use and limit, sharing free memory among the host's nodes."""
         hosts = [node.address.rpartition(":")[0] for node in self._addresses.nodes()]
         nodes = max(1, hosts.count(self._config.advertise.rpartition(":")[0]))
         return memory.own_limit(
@@ -34,6 +34,6 @@ class MemoryGauges:
         return memory.resident_bytes(self._root)
 
     def is_read_by(self, node: int) -> bool:
-        """Whether the node's program knows reports of memory."""
+        """Returns whether the node's release understands memory reports."""
         hello = self._transport.last_hello(node)
         return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL

@@ -46,24 +46,33 @@ from holdfast_node.shard.shard import Shard
 log = logging.getLogger(__name__)
 
 GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
-"""More than a node can take in. Between two checks it must not fill the memory for logs."""
+"""An upper bound on the rate at which a node can take in data.
+
+Checks must be frequent enough that this rate cannot fill the memory for logs between two of them.
+"""
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 QUIET_GROWTH_BYTES: Final = limits.MIB
 SILENT_S: Final = 3.0
-"""A node that has not reported for this long counts as down."""
+"""Seconds without a report after which a node counts as down."""
 TRIM_SHARE: Final = 0.75
-"""Of the limit. Above it the gaps in the heap are returned, before they cost memory for keys."""
+"""The share of the limit above which the heap is trimmed, before its gaps cost key memory."""
 TRIM_EVERY_S: Final = 1.0
 COLLECT_REST: Final = 100
-"""After a garbage collection the next one waits this many times as long as it took."""
+"""The pause after a garbage collection, as a multiple of its duration."""
 COLLECT_REST_S_MAX: Final = 60.0
-"""A collection may have been slow only because the process was frozen."""
+"""The longest pause after a collection, which may have been slow only because the process froze."""
 STORED_TOLERANCE: Final = 0.1
-"""The limit of another node varies with the free memory of its host. A smaller change is not stored."""
+"""The relative change below which a peer's limit is not stored again.
+
+The limit fluctuates with the free memory of the peer's host.
+"""
 FULL_DISK_HISTORY_BYTES: Final = limits.MIB
-"""A history keeps deleted values, so a longer one would keep their space."""
+"""The history size while a disk is full. A longer history would hold on to deleted values."""
 _LOG_LIMITS: Final = LogLimits(entry_bytes=160, early_snapshot_bytes=limits.MIB)
-"""With plenty of memory. Entries count with their objects, here and where logs are shortened."""
+"""The log limits while memory is plentiful.
+
+An entry's size includes its Python objects, both here and where logs are shortened.
+"""
 
 
 class MemoryKeeper:
@@ -79,17 +88,17 @@ class MemoryKeeper:
         disk: DiskKeeper,
         resident_bytes: Callable[[], int],
     ) -> None:
-        """Connects itself to the core and its driver.
+        """Attaches the keeper to the core and its driver.
 
         Args:
-            core: the node.
-            store: keeps the limits of other nodes.
-            measure: returns the use and the limit of this process; None: they are unknown. It is given the
-                least limit that other processes may leave.
-            understands: whether a node's program knows reports of memory.
-            fit_buffers: is given the free memory, by which it limits requests, responses and watches.
-            disk: divides the disk.
-            resident_bytes: returns the memory of this process. It is quicker than `measure`.
+            core: The node's core.
+            store: Stores the limits of other nodes.
+            measure: Returns this process's memory use and limit, or None if unknown. Its argument is the
+                floor below which other processes cannot push the limit.
+            understands: Returns whether a node's release understands memory reports.
+            fit_buffers: Limits requests, responses and watches, given the free memory.
+            disk: Divides the disk space.
+            resident_bytes: Returns this process's memory use, more quickly than `measure`.
         """
         self._core = core
         self._driver = core.driver
@@ -103,20 +112,20 @@ class MemoryKeeper:
         self._ceiling = division.Ceiling()
         self._stored = store.read_by_node(MEMORY_LIMITS, int)
         self._heard = {node: (float("-inf"), MemoryReport(limit)) for node, limit in self._stored.items()}
-        self._reports: dict[int, MemoryReport] = {}  # of the nodes that bound a shard here, at the last check
+        self._reports: dict[int, MemoryReport] = {}  # from the last check, for the nodes of local shards
         self._checked_at = self._driver.clock.monotonic()
         self._collect_at = 0.0
         self._applied = 0  # entries of all groups, at the last check
         self._shard_count = 1
         self._operations = 0  # received or applied by all shards, at the last check
-        self._is_quiet = False  # none has arrived since the check before
+        self._is_quiet = False  # no operations between the last two checks
         core.receive_memory = self._receive
         core.local_replicas.bound_memory = self._give_bound
         self._driver.fits_twice = self._fits_twice
         self._driver.drop_state = lambda group: core.local_replicas.shards[group].drop_state()
 
     async def run(self) -> None:
-        """Checks until it is cancelled."""
+        """Checks the memory until cancelled, trimming the heap and collecting garbage when it is short."""
         trimmed_at = 0.0
         while True:
             await collect_in_slices(self.check())
@@ -148,13 +157,17 @@ class MemoryKeeper:
         return sum([group.applied_index for group in self._driver.groups.values()])
 
     def _collect_garbage(self, began: float) -> None:
-        """Python collects by the number of objects, so a few cycles with large values could fill the node."""
+        """Runs a full garbage collection, and sets the earliest time for the next.
+
+        Python triggers collections by object count, so a few cycles with large values could otherwise fill
+        the node.
+        """
         gc.collect()
         took_s = self._driver.clock.monotonic() - began
         self._collect_at = began + min(max(TRIM_EVERY_S, COLLECT_REST * took_s), COLLECT_REST_S_MAX)
 
     def check(self) -> Iterator[None]:
-        """Does one round, in steps, because calls wait meanwhile."""
+        """Measures memory and disk and updates the shards' bounds, in steps so that calls are not held up."""
         core = self._core
         now = self._driver.clock.monotonic()
         elapsed_s = now - self._checked_at
@@ -218,7 +231,7 @@ class MemoryKeeper:
     def _give_bound(self, shard: Shard) -> None:
         members, disks = shard.group.members, self._disk.reports
         reports: Reports = [(node, self._reports[node]) for node in members if node in self._reports]
-        # A disk without any room has not had the keys, and is no reason to evict them elsewhere.
+        # A disk with no capacity at all has never held the keys, so it is no reason to evict them elsewhere.
         reports += [(node, disks[node]) for node in members if node in disks and disks[node].keys_bytes_max]
         bound = bound_of(shard, reports, self._shard_count) if reports else UNBOUNDED
         if why := self._disk.why_no_growth(members, self._silent):
@@ -265,13 +278,13 @@ class MemoryKeeper:
         )
 
     def _shorten_logs(self, budget_bytes: int, *, hurries: bool) -> tuple[int, ...]:
-        """Asks for snapshots if the logs are too long. Returns the groups whose writes must wait for them.
+        """Requests snapshots if the logs are too long, and returns the groups whose writes must wait.
 
-        hurries: snapshots take no rest, because they and the sources of splits keep old pages. Those of a
-            snapshot then count as part of its log.
+        If `hurries` is set, snapshots run without pauses, because they and the sources of splits pin old
+        pages. The pages that a snapshot pins then count towards its group's log.
 
-        The entries that copies on other nodes still need have a budget of their own: no snapshot frees them,
-        and a copy that loses them starts over.
+        The entries that copies on other nodes still need have their own budget, because no snapshot frees
+        them and a copy that loses them starts over.
         """
         driver, groups = self._driver, self._driver.groups
         logs = {
@@ -284,9 +297,9 @@ class MemoryKeeper:
         for number in copied:
             logs[number] = max(0, logs[number] - copied_bytes)
         for number, shard in self._core.local_replicas.shards.items() if hurries else ():
-            if groups[number].snapshots.is_taking:  # a backup minds its own image
+            if groups[number].snapshots.is_taking:  # a backup limits its own image
                 logs[number] += shard.state.pinned_bytes
-        if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
+        if sum(logs.values()) > budget_bytes:  # keep only the logs that a snapshot can shorten
             serving = [
                 n for n, shard in self._core.local_replicas.shards.items() if shard.state.sealed is None
             ]
@@ -306,7 +319,7 @@ class MemoryKeeper:
         return tuple(number for number in paused if not groups[number].snapshots.has_failed)
 
     def _fits_twice(self, group: int) -> bool:
-        """Whether the replica's state and those that are being replaced fit beside their successors."""
+        """Returns whether this state, and others being replaced, fit in memory beside their successors."""
         own, shards = self._core.agent.memory, self._core.local_replicas.shards
         if group not in shards or not own.limit_bytes:
             return True
@@ -338,7 +351,10 @@ class MemoryKeeper:
                 log.warning("node.memory_limits_not_kept: %s", problem)
 
     def _of_peer(self, node: int, shards: Sequence[ShardFootprints]) -> MemoryReport:
-        """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
+        """Returns a peer's report, corrected by the sizes of the local replicas that it shares.
+
+        The peer will have to hold all that data, even if it is behind now.
+        """
         (_, report), shared = self._heard[node], _memory_of(shards)
         if node in self._silent:
             limit, most = report.limit_bytes, division.capacity(report.limit_bytes)

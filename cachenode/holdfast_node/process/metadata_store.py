@@ -19,13 +19,13 @@ log = logging.getLogger(__name__)
 
 
 class MetadataStore:
-    """A failure is only logged, because the next start can ask the cluster."""
+    """Saves the cluster metadata. A failure is only logged, because the next start can ask the cluster."""
 
     def __init__(self, config: Config, directory: DataDirectory, driver: Driver) -> None:
         self._config = config
         self._directory = directory
         self._driver = driver
-        self._copied_nodes: object = None  # those of the metadata that was last stored durably
+        self._copied_nodes: object = None  # the nodes in the last durable copy of the metadata
 
     def save(self, metadata: ClusterMetadata, addresses: AddressBook) -> None:
         """Stores the metadata, and which configured addresses the cluster knows."""

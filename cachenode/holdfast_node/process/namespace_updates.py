@@ -19,7 +19,10 @@ class NamespaceUpdates:
         self._cache = cache
 
     def follow_namespaces(self) -> None:
-        """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
+        """Gives new namespaces their counters and limits.
+
+        A replica may arrive before its namespace's metadata.
+        """
         core = self._core
         counters = self._context.traffic.namespaces
         settings = {
@@ -46,7 +49,7 @@ class NamespaceUpdates:
         self._cache.follow_consumers(tuple(stored))
 
     async def mark_counters(self) -> None:
-        """Notes the counters for recent rates, until it is cancelled."""
+        """Records the counters periodically for computing recent rates, until cancelled."""
         while True:
             await asyncio.sleep(MARK_S)
             self._context.traffic.namespaces.mark(self._context.now())

@@ -109,11 +109,11 @@ from holdfast_node.web.site import Site
 log = logging.getLogger(__name__)
 
 AUDIT_S = 5.0
-"""At shutdown: how long to wait for the last audit records."""
+"""How long a shutdown waits for the last audit records."""
 SILENT_TIMEOUTS = 2.5
-"""A peer that has answered no heartbeat for so many election timeouts counts as not connected."""
+"""The election timeouts without a heartbeat response after which a peer counts as disconnected."""
 TRANSFER_S = 1.0
-"""At shutdown: how long to wait for transfers of leadership."""
+"""How long a shutdown waits for leadership transfers."""
 
 
 class NodeParts:
@@ -132,9 +132,10 @@ class NodeParts:
         stopping: asyncio.Event,
         machine: Machine,
     ) -> None:
-        """Creates the parts. Sends no message yet.
+        """Creates the parts, without sending any message yet.
 
-        fatal: called when the disk has failed. stopping: set when the node must end, see `displaced`.
+        `fatal` is called when the disk has failed, and `stopping` is set when the node must exit (see
+        `displaced`).
         """
         disk, wal, committed = stored
         self.config = config
@@ -215,7 +216,7 @@ class NodeParts:
         )
 
     def _follow_namespaces(self) -> None:
-        """Keeps their counters, limits and consumers up to date, and lets tenants report their use."""
+        """Keeps the namespaces' counters, limits and consumers current, and lets tenants report their use."""
         tenants = self._context.tenants
         agent = self._core.agent
         agent.usage = tenants.usage
@@ -338,7 +339,7 @@ class NodeParts:
         self._node.starvation.note_stall(seconds)
 
     def _close_threads(self, runner: AsyncioRunner) -> None:
-        """A disk that hangs must not keep the process from ending."""
+        """Stops the disk threads with a timeout, so that a hung disk cannot block the exit."""
         fault = self._driver.disk.fault
         if not runner.close(TRANSFER_S if fault else STALLED_AFTER):
             self._fatal(TimeoutError(fault or f"a write has not ended within {STALLED_AFTER:g} s"))
@@ -395,11 +396,11 @@ class NodeParts:
         directory.replicas_made(wal.wal_id.hex())
 
     async def caught_up(self, progress: StartProgress) -> None:
-        """Returns when the replicas have applied all entries that are known to be committed."""
+        """Waits until the replicas have applied all entries that are known to be committed."""
         await self._node.caught_up(progress)
 
     async def report_start(self) -> None:
-        """Returns when systemd has been told that the node serves."""
+        """Reports the progress of the start to systemd, until the node is serving."""
         facts, groups = self._node.health, self._driver.groups
         await self._machine.reporter.follow(facts, groups, lambda: self._is_open, self._stopping)
 
@@ -562,7 +563,10 @@ class NodeParts:
 
     @property
     def may_retire(self) -> bool:
-        """Otherwise it must send nothing more: it has outdated data, or another process has its identity."""
+        """Whether the node may shut down gracefully.
+
+        It must send nothing more if its data is outdated or another process has its identity.
+        """
         is_drained = isinstance(self.displaced, RemovedError) and not self._driver.groups
         return self.displaced is None or is_drained
 

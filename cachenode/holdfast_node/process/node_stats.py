@@ -62,9 +62,12 @@ from holdfast_node.status.upkeep import shard_clock_problems
 log = logging.getLogger(__name__)
 
 DISK_SHARE_MAX = 0.8
-"""A node warns when its keys and its WAL need more than this of its disk space."""
+"""The share of the disk that keys and WAL may need before the node warns."""
 CONNECTIONS_SHARE_MAX = 0.8
-"""This is below the share from which the device port refuses connections."""
+"""The share of the connection limit above which the node warns.
+
+It is lower than the share at which the device port starts to refuse connections.
+"""
 INSECURE = "insecure: this node accepts plaintext from other machines"
 OPEN = (
     "insecure: anyone who reaches this node can read and change everything, because access control is"
@@ -86,7 +89,7 @@ class Peers(Protocol):
 
 
 class NodeStats:
-    """See the module docstring. Implements metrics.Facts and placement_service.Cluster."""
+    """The node's status, as `metrics.Facts` and `placement_service.Cluster` expose it."""
 
     def __init__(
         self,
@@ -103,7 +106,7 @@ class NodeStats:
         root: Path,
         server: Server,
     ) -> None:
-        """root: see `Machine`."""
+        """Connects the sources of the stats. `root` is the folder that contains `proc` and `sys`."""
         self._root = root
         self._server = server
         self._leftovers = Leftovers(config.data_dir)
@@ -133,12 +136,12 @@ class NodeStats:
         return self._is_plain or (self._admits_strangers and self._gate.is_off)
 
     def _openings(self) -> list[str]:
-        """What strangers can do here at present."""
+        """Returns warnings about what unauthenticated callers can currently do on this node."""
         found = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
         return [OPEN_METRICS] if self._gate.is_off and not (found or self._config.open_metrics) else found
 
     def _log_openings(self) -> None:
-        """Logs when access control is disabled, and what strangers can do, whenever it begins."""
+        """Logs a warning when access control is disabled, or when a new exposure begins."""
         if self._had_rights and not self._gate.enabled:
             log.warning(
                 "access.off: access control was disabled; every client that can connect may do everything"
@@ -161,7 +164,10 @@ class NodeStats:
         return [*self.other_cluster.problems(), *self.differences.problems(), *self._open_recovery()]
 
     def _open_recovery(self) -> list[str]:
-        """Its closed replicas are in no report, so their shards would look healthy."""
+        """Returns a warning if a recovery is unfinished.
+
+        The replicas that it has closed appear in no report, so their shards would otherwise look healthy.
+        """
         return [] if self._core.agent.obeys else [OPEN_RECOVERY]
 
     def own_problems(self) -> Mapping[str, str]:
@@ -193,7 +199,7 @@ class NodeStats:
         ]
 
     def disk_free_bytes(self) -> int | None:
-        try:  # the question might hang too
+        try:  # on a lagging disk, this query might hang too
             return None if self._driver.disk.is_lagging else self._driver.store.disk.free_bytes()
         except OSError:
             return None
@@ -205,7 +211,7 @@ class NodeStats:
         return 1000 * self.backups.whole
 
     def _warnings(self) -> dict[str, list[str]]:
-        """By the kinds of holdfast/_shared/status/advice.py."""
+        """Returns the node's warnings, keyed by the kinds in holdfast/_shared/status/advice.py."""
         return {
             "insecure": self._openings(),
             "certificate": self._tls.warnings() if self._tls else [],
@@ -214,7 +220,10 @@ class NodeStats:
         }
 
     def _disk_shortages(self) -> list[str]:
-        """Why writes are refused. A node that only has no room for more keys is still ready."""
+        """Returns why the disk makes this node refuse writes, if it does.
+
+        A node that merely has no space for more keys is still ready.
+        """
         disk = self._core.agent.memory.disk
         if self._driver.room.is_full:
             return [self._driver.disk_shortage()]
@@ -301,7 +310,7 @@ class NodeStats:
     # ---- health -------------------------------------------------------------------------
 
     def health(self) -> NodeFacts:
-        """The facts for the health checks."""
+        """Collects the input for the health checks."""
         driver = self._driver
         known = self._replica_facts.values(driver.groups, driver.naps(driver.timing.timeout_max))
         return NodeFacts(
@@ -331,7 +340,7 @@ class NodeStats:
         return ReplicaFacts(number, group.has_quorum(), group.stopped, is_catching_up(group), is_placement)
 
     def _is_in_cluster(self) -> bool:
-        """Whether it has received metadata and is connected to a majority of the placement group."""
+        """Returns whether the node has metadata and is connected to a majority of the placement group."""
         return self._core.epoch > 0 and 2 * self._placement_connected() > len(self._core.addresses.placement)
 
     def _short_of_replicas(self) -> int:
@@ -348,14 +357,17 @@ class NodeStats:
         return sum(node == core.node or self._peers.is_connected(node) for node in core.addresses.placement)
 
     def _placement_has_quorum(self) -> bool:
-        """A node without a replica knows it from the answers to its polls for the access table."""
+        """Returns whether the placement group has a quorum.
+
+        A node without a replica of that group infers it from the responses to its access table polls.
+        """
         core = self._core
         if (group := self._driver.groups.get(core.addresses.placement_group)) is not None:
             return group.has_quorum()
         return self._gate.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
 
     async def caught_up(self, progress: StartProgress) -> None:
-        """Returns when every replica has applied the entries that were known to be committed at its start.
+        """Waits until every replica has applied the entries known to be committed at its start.
 
         The loop keeps running: it answers probes, votes and handles signals.
         """
@@ -372,12 +384,12 @@ class NodeStats:
             progress.note("log", done, sum(last - first for _, first, last in spans))
 
     def _has_ended(self, group: int) -> bool:
-        """Whether the replica is sealed: its targets serve, and it will be removed."""
+        """Returns whether the replica is sealed, so that its targets serve and it will be removed."""
         replica = self._core.local_replicas.replicas.get(group)
         return replica is not None and replica.state.sealed is not None
 
     def _clock_offsets(self) -> dict[int, int]:
-        """The difference of each node's wall clock from the median, ms; positive: ahead."""
+        """Returns how many ms each node's wall clock is ahead of the median."""
         walls = self._driver.wall_offsets_ms()
         middle = median(list(walls.values()))
         return {node: round(wall_ms - middle) for node, wall_ms in walls.items()}
@@ -448,7 +460,10 @@ class NodeStats:
         yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())
 
     def mirror_ages(self) -> dict[str, float]:
-        """By mirror, of the shards that this node leads, in seconds. Infinite: a copy is not complete."""
+        """Returns each mirror's lag in seconds, over the shards that this node leads.
+
+        The lag is infinite while a copy is incomplete.
+        """
         ages_s: dict[str, float] = {}
         for shard in self._core.routing.local_shards():
             if shard.state.policy.mirror.is_copy and shard.is_leader and shard.moved is None:
@@ -458,7 +473,7 @@ class NodeStats:
         return ages_s
 
     def fenced_sources(self) -> set[str]:
-        """Those of which it leads a shard that refuses writes, because their mirror is silent."""
+        """Returns the namespaces in which a shard led here refuses writes because the mirror is silent."""
         return {
             shard.entry.namespace
             for shard in self._core.routing.local_shards()
@@ -468,9 +483,10 @@ class NodeStats:
         }
 
     def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        """Only leaders count their content, so that the sum over all nodes has each key once.
+        """Yields the per-namespace metric samples.
 
-        Other nodes give no sample, or the sum would be 0 while no leader is left.
+        Only leaders count their content, so that the sum over all nodes includes each key once. Other nodes
+        export no sample, because the sum would otherwise read 0 while no leader is left.
         """
         shard_counts = Counter(shard.namespace for shard in self._core.routing.map.shards)
         led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}

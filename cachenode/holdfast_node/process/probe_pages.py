@@ -17,7 +17,10 @@ def probe_pages(
     is_open: Callable[[], bool],
     progress: StartProgress,
 ) -> dict[str, Callable[[], Page]]:
-    """By path. is_open: whether the main port is open. The node is not ready before that."""
+    """Returns the HTTP port's pages by path.
+
+    The node is not ready until `is_open` says the main port is open.
+    """
 
     def liveness() -> Page:
         found = health.assess(facts())

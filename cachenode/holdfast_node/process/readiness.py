@@ -1,4 +1,4 @@
-"""Decides when the start of a host is over, and says so in the words of sd_notify(3).
+"""Decides when a host has finished starting, and reports that in sd_notify(3) messages.
 
 Each node reports its stage, and `HostStart` joins the reports. systemd.py carries both.
 
@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 from holdfast_node.monitoring import health
 
 STALL_S: Final = 120
-"""A start fails after this time without progress. The unit's TimeoutStartSec is the same."""
+"""Seconds without progress after which a start fails. The unit's TimeoutStartSec is the same."""
 ATTEMPTS_MAX: Final = 3
-"""The progress of a process that has ended this often no longer counts."""
+"""The number of exits after which a process's progress no longer extends the start."""
 _STATUS_CHARACTERS_MAX: Final = 900  # systemd drops a message of over 4096 bytes
 
 
@@ -29,19 +29,19 @@ class Stage(enum.Enum):
     FAILED = enum.auto()
     STARTING = enum.auto()
     SIDELINED = enum.auto()
-    """It will not serve until an operator or its cluster acts."""
+    """The node will not serve until an operator or its cluster acts."""
     EMPTY = enum.auto()
     LIMITED = enum.auto()
-    """It serves what it can, but lacks a majority or disk space."""
+    """The node serves what it can, but lacks a majority or disk space."""
     SERVING = enum.auto()
 
 
 PATIENCE_S: Final = {Stage.SIDELINED: 0.0, Stage.EMPTY: 5.0, Stage.LIMITED: 20.0, Stage.SERVING: 0.0}
-"""How long a node in each stage holds the start up. In the other stages, it does so until it leaves them."""
+"""How long a node in each stage delays the host's readiness. Other stages delay it until they end."""
 
 
 class Report(NamedTuple):
-    """What a node says of its start. It repeats that at least every few seconds while it waits."""
+    """A node's startup status, which it repeats at least every few seconds while it waits."""
 
     stage: Stage
     text: str
@@ -49,9 +49,9 @@ class Report(NamedTuple):
 
 
 def judge(facts: health.NodeFacts, behind: Collection[int], *, has_progressed: bool) -> Report:
-    """The report of a node whose ports are open.
+    """Derives the startup report of a node whose ports are open.
 
-    behind: the groups that have a majority, and whose replica here has not caught up with it yet.
+    `behind` lists the groups that have a majority, but whose local replica has not caught up with it yet.
     """
     found = health.assess(facts)
     problems = "; ".join(found.problems)
@@ -69,10 +69,10 @@ def judge(facts: health.NodeFacts, behind: Collection[int], *, has_progressed: b
 
 
 class HostStart:
-    """The start of all nodes of a host. Processes count from 1."""
+    """Tracks the startup of all nodes on a host. Processes are numbered from 1."""
 
     def __init__(self, processes: int, now: Callable[[], float], notify: Callable[[str], None]) -> None:
-        """notify: sends one message to systemd."""
+        """Starts tracking. `notify` sends one message to systemd."""
         self._now = now
         self._notify = notify
         self._reports = dict.fromkeys(range(1, processes + 1), Report(Stage.STARTING, "starting"))
@@ -82,11 +82,11 @@ class HostStart:
         self._is_over = False
 
     def serves(self, process: int) -> bool:
-        """Whether that node has caught up."""
+        """Returns whether that process's node has caught up and is serving."""
         return self._reports[process].stage is Stage.SERVING
 
     def take(self, process: int, report: Report) -> None:
-        """Takes a node's report, and tells systemd what has changed."""
+        """Records a node's report, and tells systemd what has changed."""
         if report.stage is not self._reports[process].stage:
             # Once one node serves, there is a cluster, so the others get their time again.
             for waiting in self._since if report.stage is Stage.SERVING else (process,):
@@ -105,13 +105,13 @@ class HostStart:
             self._notify("\n".join(lines))
 
     def ended(self, process: int, status: int) -> None:
-        """Notes the end of a process. The cause that it has reported stays."""
+        """Records that a process has exited, keeping any cause of failure that it reported."""
         self._ends[process] += 1
         if self._reports[process].stage is not Stage.FAILED:
             self.take(process, Report(Stage.FAILED, f"ended with status {status}"))
 
     def stopping(self) -> None:
-        """The host shuts down, so it must not become ready any more."""
+        """Tells systemd that the host is shutting down, after which it never reports ready."""
         self._is_over = True
         self._notify("STOPPING=1")
 

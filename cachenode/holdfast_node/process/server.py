@@ -95,15 +95,16 @@ async def run(
     """Runs one node until SIGTERM, SIGINT or `stop`.
 
     Args:
-        config: the validated configuration.
-        disk: replaces the files of the data directory; tests pass disks that fail or lose unsynced data.
-        ready: called when the ports are open.
-        stop: ends the node when it is set. If given, no signal handlers are installed.
-        fatal: called when the disk has failed. By default the process ends.
-        machine: names who hears of the start. In virtual time, it replaces threads, channels and gauges.
+        config: The validated configuration.
+        disk: Replaces the files of the data directory. Tests pass disks that fail or lose unsynced data.
+        ready: Called when the ports are open.
+        stop: Stops the node when it is set. If it is given, no signal handlers are installed.
+        fatal: Called when the disk has failed. By default the process exits.
+        machine: Provides the startup reporter. In virtual time, it also replaces threads, channels and
+            gauges.
 
     Raises:
-        StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
+        StartRefusedError: The node cannot start or needs a restart, or another process has its identity.
     """
     if not __debug__:
         raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
@@ -124,7 +125,7 @@ async def run(
             why = str(refusal)
         else:
             return
-        await _stay_removed(config, why, asked, machine)  # without the exception, which holds the data
+        await _stay_removed(config, why, asked, machine)  # the exception would pin the data
 
 
 async def _run_member(
@@ -157,7 +158,7 @@ async def _run_member(
             if ready is not None:
                 ready()
         await stopping.wait()
-        if asked.is_set():  # not if it was removed: systemd would kill the process, which must stay
+        if asked.is_set():  # not after a removal, when systemd must not kill the process
             machine.reporter.stopping()
         if server.may_retire:
             log.info("node.closing node=%d", config.node)
@@ -170,7 +171,11 @@ async def _run_member(
 
 
 async def _stay_removed(config: Config, why: str, asked: asyncio.Event, machine: Machine) -> None:
-    """Clients go to other nodes when they find the ports closed. A refusal would keep a bare stub here."""
+    """Keeps a removed node running with only its probe port open, until it is told to stop.
+
+    Clients move to other nodes when they find the ports closed, whereas a bare stub would stay after a
+    refusal.
+    """
     log.error("node.removed: %s", why)
     gc.enable()  # __main__.py turns it off until the node is ready
     async with contextlib.AsyncExitStack() as stack:
@@ -207,7 +212,8 @@ async def _started(
     machine: Machine,
     progress: StartProgress,
 ) -> NodeParts:
-    # Before all else that can fail, so that a node that never gets ready counts its attempts.
+    # This comes before anything else that can fail, so that a node that never gets ready still counts its
+    # attempts.
     diary = Diary(directory, system, installed_version(), machine.new_thread)
     server: NodeParts | None = None
     stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
@@ -238,13 +244,16 @@ async def _started(
 async def _open_directory(
     config: Config, stack: contextlib.AsyncExitStack, machine: Machine
 ) -> tuple[Config, DataDirectory]:
-    """Finds out who the node is, which may mean joining a cluster. Returns the completed configuration."""
+    """Determines the node's identity, joining a cluster if necessary, and opens its data directory.
+
+    Returns the completed configuration and the directory.
+    """
     check_not_removed(config.data_dir)
     config, joined = await waiting.settle(config, _check_usable, machine)
     if not config.join:
         config = initial_cluster.as_founded(config)
     shape = [] if config.join else shape_of(first_map(config))
-    if config.seeds:  # they describe no shards, so they also serve a directory that a list [[nodes]] has made
+    if config.seeds:  # seeds describe no shards, so they also suit a directory created with [[nodes]]
         shape = DataDirectory.peek_shape(config.data_dir) or shape
     directory = stack.enter_context(
         DataDirectory.open(
@@ -273,7 +282,7 @@ async def _open_directory(
 
 
 def _check_usable(config: Config) -> list[int]:
-    """Raises what a start would raise about the certificate or a port. Returns the certificate's ids."""
+    """Checks the certificate and the ports as a start would, and returns the certificate's node ids."""
     ids = NodeCertificates(config).own.ids if config.tls is not None else {ANY_NODE}
     host, port = split_address("address", config.address)
     wanted = {

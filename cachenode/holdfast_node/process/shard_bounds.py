@@ -15,15 +15,15 @@ from holdfast_node.quotas.memory import OVERWRITES_SHARE, capacity
 from holdfast_node.shard.shard import Shard
 
 SMALL_SHARDS_SHARE: Final = 1 / 64
-"""Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
+"""The share of key memory that small shards may still grow into on a full node, so locks work."""
 TOLERANCE: Final = 0.03
-"""A bound is not changed by less than this, because each change takes an entry."""
+"""The relative change below which a bound is kept, because each change costs a log entry."""
 
 Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
 def has_ample_room(reports: Reports, shards: Sequence[ShardFootprints]) -> bool:
-    """Whether no node is short of anything, and each has room for more than twice the largest shard.
+    """Returns whether no node is short of anything, and each could hold twice the largest shard.
 
     `bound_of` then gives no shard a new bound. That is the usual case, and this check is much cheaper.
     """
@@ -43,7 +43,7 @@ def has_ample_room(reports: Reports, shards: Sequence[ShardFootprints]) -> bool:
 
 
 def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
-    """The bound that suits the memory and the disk of all nodes of the shard."""
+    """Computes the bound that suits the memory and the disk of all the shard's nodes."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     full = next(iter([each for each in reports if each[1].is_full]), None)
     budget, why, is_by_disk = None, "", False
@@ -72,7 +72,10 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
 
 
 def _why_no_overwrites(group: int, reports: Reports) -> str:
-    """Overwrites stop only where a node relies on compression, and new values have used up its reserve."""
+    """Returns why the shard must refuse even overwrites, or '' if it need not.
+
+    That happens only where a node relies on compression and new values have used up its reserve.
+    """
     for node, report in reports:
         if (
             isinstance(report, MemoryReport)
@@ -86,7 +89,7 @@ def _why_no_overwrites(group: int, reports: Reports) -> str:
 
 
 def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
-    """The budget at which an evicting shard takes all the memory, or disk space, that each report allows."""
+    """Returns, for each report, the budget at which an evicting shard uses all the space it allows."""
     counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
     footprints = footprints_of(shard)
 
@@ -104,7 +107,10 @@ def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
 
 
 def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:
-    """On a full node, queues stop growing like the keys that are never evicted."""
+    """Returns the size limit for the shard's queues, or None unless one of its nodes is full.
+
+    On a full node, queues stop growing just like keys that are never evicted.
+    """
     if full is None or not shard.state.queues:
         return None
     small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
@@ -113,7 +119,7 @@ def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_cou
 
 
 def _steady(bound: int, size: int, before: int | None) -> int | None:
-    """A bound that changes rarely. None: the size is far below it."""
+    """Damps small changes of a bound, and returns None if the size is far below a new bound."""
     if before is not None and abs(bound - before) <= TOLERANCE * before:
         return before
     return bound if 2 * size >= bound else None

@@ -13,7 +13,7 @@ _LOADING: Final = "the node is starting: it loads its data"
 
 
 class StartProgress:
-    """text: why the node is not ready."""
+    """The progress of loading the node's data. `text` says why the node is not ready yet."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.text = _LOADING
@@ -21,7 +21,7 @@ class StartProgress:
         self._reported_at = monotonic()
 
     def note(self, part: str, done: int, total: int) -> None:
-        """Reports that so much of "snapshots" or "log" has been read, unless the last report is recent."""
+        """Reports the progress in reading "snapshots" or "log", unless the last report is recent."""
         if (now := self._monotonic()) >= self._reported_at + REPORT_EVERY_S:
             percent = 100 * done // max(total, done, 1)
             self._reported_at, self.text = now, f"{_LOADING}, and has read {percent} % of its {part}"

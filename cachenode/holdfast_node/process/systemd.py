@@ -30,19 +30,19 @@ from holdfast_node.process.readiness import HostStart, Report, Stage, judge
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.25
-"""Between two looks at a node that starts."""
+"""The interval at which a starting node is polled."""
 SEND_S: Final = 1.0
-_SUPERVISOR: Final = "_HOLDFAST_SUPERVISOR_FD"  # no flag: a child may be of an older release by now
+_SUPERVISOR: Final = "_HOLDFAST_SUPERVISOR_FD"  # not a flag, which an older release might not know
 _TEXT_CHARACTERS_MAX: Final = 2000
 _MESSAGE_BYTES_MAX: Final = 65_536
 
 
 class Reporter:
-    """Observes the start of one node.
+    """Observes and reports the start of one node.
 
     Attributes:
-        is_heard: whether anybody takes its reports.
-        stopping: to be called when the node begins to shut down.
+        is_heard: Whether anybody receives the reports.
+        stopping: The function to call when the node begins to shut down.
     """
 
     def __init__(
@@ -59,9 +59,10 @@ class Reporter:
 
     @contextlib.contextmanager
     def loading(self) -> Iterator[None]:
-        """While the block runs, reading from disk and computing count as progress. It must not report.
+        """Reports disk reads and CPU use as progress while the `with` block runs.
 
-        A thread looks, because a long read may block the event loop.
+        The block must not send reports itself. A thread does the polling, because a long read may block the
+        event loop.
         """
         if not self.is_heard:
             yield
@@ -91,7 +92,10 @@ class Reporter:
         is_open: Callable[[], bool],
         stopping: asyncio.Event,
     ) -> None:
-        """Reports until the node serves and has caught up. is_open: whether its main port is open."""
+        """Reports until the node has caught up and is serving.
+
+        `is_open` tells whether its main port is open.
+        """
         applied: dict[int, int] = {}
         while not stopping.is_set():
             found = facts()
@@ -116,14 +120,17 @@ class Reporter:
 
 
 def _work_done() -> tuple[int, int]:
-    """Blocks read, and whole seconds of CPU time. An idle process takes many minutes for one of those."""
+    """Returns the blocks read and the whole CPU seconds used.
+
+    An idle process needs many minutes to add one.
+    """
     return resource.getrusage(resource.RUSAGE_SELF).ru_inblock, int(system.process_cpu())
 
 
 def _take_address() -> str:
-    """The address of systemd's socket. Empty if nobody waits for this process."""
+    """Removes systemd's socket address from the environment and returns it, or '' if there is none."""
     address = os.environ.pop("NOTIFY_SOCKET", "")
-    return f"\0{address[1:]}" if address.startswith("@") else address  # @: in the abstract namespace
+    return f"\0{address[1:]}" if address.startswith("@") else address  # @ marks an abstract socket
 
 
 def _notify(address: str, message: str) -> None:
@@ -138,7 +145,10 @@ def _notify(address: str, message: str) -> None:
 
 
 def reporter(process: int | None) -> Reporter:
-    """The reporter of this process. process: its number under a supervisor; None: it runs alone."""
+    """Creates this process's reporter.
+
+    `process` is its number under a supervisor, or None if it runs alone.
+    """
     if process is None:
         address = _take_address()
         start = HostStart(1, system.monotonic, partial(_notify, address))
@@ -156,11 +166,11 @@ def reporter(process: int | None) -> Reporter:
 
 
 class Inbox:
-    """In a supervisor: passes the reports of its nodes to `start`, until it is closed.
+    """Receives the nodes' reports in the supervisor, and passes them to `start` until it is closed.
 
     Attributes:
-        start: tells systemd.
-        for_child: the arguments with which to create the process of a node.
+        start: Combines the reports and notifies systemd.
+        for_child: The extra arguments with which to create a node's process.
     """
 
     def __init__(self, processes: int) -> None:
@@ -175,14 +185,14 @@ class Inbox:
         asyncio.get_running_loop().add_reader(self._own, self.read)
 
     def read(self) -> None:
-        """Takes all reports that have arrived."""
+        """Handles all reports that have arrived."""
         with contextlib.suppress(BlockingIOError):
             while True:
                 process, stage, text, has_progressed = json.loads(self._own.recv(_MESSAGE_BYTES_MAX))
                 self.start.take(process, Report(Stage[stage], text, has_progressed))
 
     def close(self) -> None:
-        """Later reports are lost."""
+        """Closes the sockets, after which further reports are lost."""
         asyncio.get_running_loop().remove_reader(self._own)
         self._own.close()
         self._theirs.close()

@@ -9,7 +9,7 @@ Invariants (docs/design/setup.md):
 - Only the first seed bootstraps, only when asked, and only after each seed has answered that it is empty.
 - With TLS, the first map enables access control, even if it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.
-- While a node joins, its port serves only the confirmation of its address, so it cannot found meanwhile.
+- While a node joins, its port serves only the confirmation of its address, so it cannot bootstrap meanwhile.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from holdfast_node.rpc import convert, errors
 log = logging.getLogger(__name__)
 
 PAUSE_S: Final = 0.5
-"""Between two rounds of questions to the seeds."""
+"""The pause between two rounds of queries to the seeds."""
 ANSWER_S: Final = 2.0
 FOUNDER: Final = "admin"
 """The user whose certificate may bootstrap a cluster. A node's may not."""
@@ -68,7 +68,10 @@ _ADVICE: Final = (
 async def settle(
     config: Config, check: Callable[[Config], list[int]], machine: Machine
 ) -> tuple[Config, joining.Joined | None]:
-    """As `joining.settle`. With `seeds` it waits for as long as it takes. Raises what that raises."""
+    """Determines the node's identity from its directory, or by joining or bootstrapping a cluster.
+
+    It returns and raises the same as `joining.settle`, but with `seeds` it waits for as long as it takes.
+    """
     known = DataDirectory.peek(config.data_dir)
     if not config.seeds:
         if config.join and known is None:
@@ -123,14 +126,14 @@ def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> No
 
 
 class _Waiting:
-    """A node that is in no cluster yet. It is the context and the methods of its own `Server`."""
+    """A node that is in no cluster yet. It acts as both the context and the handlers of its own `Server`."""
 
     def __init__(self, config: Config, machine: Machine, *, is_empty: bool) -> None:
         self.now: Callable[[], float] = system.monotonic
         self.stages = Stages()
         self._config = config
         self._may_found = is_empty and config.advertise in config.seeds
-        # Even if clients need no certificate later: there are no tokens yet.
+        # A certificate is required even if clients will not need one later, because there are no tokens yet.
         settings = config.tls and replace(config.tls, require_client_cert=True)
         self._port_config = replace(config, tls=settings, direct=False, shared_port=0, device_port=0)
         self._tls = NodeCertificates(self._port_config) if settings else None
@@ -166,13 +169,13 @@ class _Waiting:
             while not self._founded.done():
                 if (joined := await self._try_seeds()) is not None:
                     return joined
-                if not gc.isenabled():  # __main__.py turns them off until the node is ready
+                if not gc.isenabled():  # __main__.py disables the collector until the node is ready
                     gc.collect()
                 await asyncio.wait([self._founded], timeout=PAUSE_S)
             return self._founded.result(), None
 
     async def join_once(self, check: Callable[[Config], list[int]]) -> tuple[Config, joining.Joined | None]:
-        """For a node with `join`, which ends if it is refused."""
+        """Joins through the `join` address, and raises instead of waiting if the cluster refuses."""
         try:
             return await self._join(self._config, check)
         finally:
@@ -214,7 +217,7 @@ class _Waiting:
         return None
 
     async def _why_silent(self, seed: str) -> str:
-        """Empty if it answers as a member of a cluster, even by a refusal."""
+        """Returns why a seed does not answer as a cluster member, or '' if it does, even with a refusal."""
         try:
             await self._channels.ask(seed, pb.GetMapRequest(), ANSWER_S, metadata=())
         except HoldfastError as problem:
@@ -246,7 +249,10 @@ class _Waiting:
     # ---- the port ----
 
     def caller(self, credentials: Credentials) -> Caller:
-        """Only the certificate counts: there are no tokens yet, and a node may not call for a user."""
+        """Identifies the caller by its certificate alone.
+
+        There are no tokens yet, and a node may not call on behalf of a user.
+        """
         return Caller(self._gate, credentials._replace(node_secret=None, authorization=None), lambda _: False)
 
     def find(self, path: bytes) -> Method:
@@ -285,7 +291,7 @@ class _Waiting:
     async def _init(self, request: Any, call: Call) -> pb.InitClusterResponse:
         config, caller = self._config, call.caller
         for file in config.data_dir.glob(f"process-*/{NODE}"):
-            if not file.parent.suffix:  # `node reset` gives it one
+            if not file.parent.suffix:  # `node reset` adds a suffix
                 message = f"the host of {config.advertise} still has a node in {file.parent}"
                 raise error(
                     Reason.INVALID, f"{message}: to give up its data, run `holdfast node reset` on it"
@@ -313,7 +319,10 @@ class _Waiting:
         return self._own
 
     async def _check_empty(self, seed: str, restore: bool) -> None:
-        """Also of this node's own address: two hosts may have been given the same files."""
+        """Checks that a seed is empty and configured like this node, and raises HoldfastError if not.
+
+        This node's own address is checked too, because two hosts may have been given the same files.
+        """
         question = pb.InitClusterRequest(dry_run=True, restore=restore)
         try:
             found = await self._channels.ask(seed, question, ANSWER_S, metadata=())
@@ -321,7 +330,7 @@ class _Waiting:
             if problem.reason in SILENCE:
                 why = await self._channels.diagnose(seed) or problem.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
-            if problem.reason is Reason.INVALID:  # it names the host. The command would repeat the other one
+            if problem.reason is Reason.INVALID:  # it names the host; the command would retry the error below
                 raise
             raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {problem.message}") from None
         own = self._own

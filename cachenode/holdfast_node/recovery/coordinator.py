@@ -44,12 +44,16 @@ Send = Callable[[str, Step, float], Awaitable[pb.RecoverySurvey]]
 """Sends a step to the node at an address, with a timeout in seconds. Raises HoldfastError."""
 
 UNLINKED_S, LINKED_S = 3.0, 10.0
-"""How long a node may take to answer the first question, without and with a link to this one."""
+"""How long a node may take to answer the first request, without and with a link to this node."""
 STEP_S = 600.0
 
 
 class Surveyed(NamedTuple):
-    """An outcome. asked_ms: the wall clock before its surveys were requested, from which their ages count."""
+    """The outcome of a survey of the nodes.
+
+    Attributes:
+        asked_ms: The wall clock time just before the surveys were requested, from which their ages count.
+    """
 
     outcome: Outcome
     asked_ms: int
@@ -57,7 +61,7 @@ class Surveyed(NamedTuple):
 
 
 class Coordinator:
-    """See the module docstring."""
+    """Plans a recovery and drives all surviving nodes through it."""
 
     def __init__(
         self,
@@ -67,7 +71,7 @@ class Coordinator:
         send: Send,
         lives: Callable[[str], Awaitable[bool]],
     ) -> None:
-        """lives: whether a process at an address answers at all, even by a refusal."""
+        """Creates the coordinator. `lives` returns whether an address answers at all, even with a refusal."""
         self._core = core
         self._survivor = survivor
         self._directory = directory
@@ -77,7 +81,10 @@ class Coordinator:
         self._lock = asyncio.Lock()
 
     async def plan(self) -> Surveyed:
-        """Asks every node that any answering node knows. Changes nothing. Raises HoldfastError."""
+        """Plans a recovery by surveying every node that any responding node knows.
+
+        This changes nothing. Raises HoldfastError.
+        """
         me = self._core.node
         answers, asked = {me: self._survivor.survey()}, {me}
         addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
@@ -88,13 +95,14 @@ class Coordinator:
             }
             asked.update(unasked)
             addresses = _named_nodes(answers) | addresses
-        # Again, because the nodes that do not answer have taken seconds, which would count as lost time.
+        # The survey is repeated because unresponsive nodes have taken seconds, which would count as lost
+        # time.
         surveyed = await self._survey(Step(), answers.keys(), addresses)
         _check(surveyed.outcome, me)
         return surveyed
 
     async def _first_answer(self, node: int, address: str) -> pb.RecoverySurvey | None:
-        """None: nothing answers there, or another data directory does."""
+        """Returns a node's survey, or None if nothing answers there or another data directory does."""
         timeout_s = LINKED_S if self._core.driver.is_connected(node) else UNLINKED_S
         try:
             survey = await self._send(address, Step(), timeout_s)
@@ -118,7 +126,7 @@ class Coordinator:
         return survey if is_same and is_ours else None
 
     async def apply(self, plan: str, off: Iterable[int]) -> Surveyed | None:
-        """Carries out the plan. None: it had been applied before. Raises HoldfastError."""
+        """Carries out the plan, or returns None if it has already been applied. Raises HoldfastError."""
         async with self._lock:
             first = await self.plan()
             outcome = first.outcome
@@ -143,7 +151,10 @@ class Coordinator:
                 raise error(Reason.STOPPED, message, outcome=CallOutcome.UNKNOWN) from None
 
     def _next_incarnation(self, outcome: Outcome) -> int:
-        """The time in microseconds, or above all earlier ones. Its low bits are this node's id."""
+        """Returns a new incarnation, based on the time in microseconds and above all earlier ones.
+
+        Its low bits are this node's id.
+        """
         seen = (max(each.cluster_incarnation, each.attempt.incarnation) for each in outcome.surveys.values())
         return (max(1000 * self._wall_ms(), *seen) | NODE_ID_MAX) + 1 + self._core.node
 
@@ -201,7 +212,7 @@ class Coordinator:
 
 
 def _named_nodes(answers: Surveys) -> dict[int, str]:
-    """The addresses of the members, and of the nodes that may have joined since."""
+    """Returns the addresses of the members, and of nodes that may have joined since."""
     strangers = {node: address for each in answers.values() for node, address in each.strangers.items()}
     return strangers | known_by(answers).addresses()
 

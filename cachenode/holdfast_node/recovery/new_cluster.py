@@ -1,8 +1,8 @@
-"""The first state of the placement group that a recovery creates. Pure.
+"""Computes the first state of the placement group that a recovery creates, without side effects.
 
 Invariants:
 - Every counter jumps beyond what the lost nodes could have assigned, so no id is used twice.
-- No plan is open. The lost nodes remain only where a kept shard names them, as gone.
+- No plan is open. A lost node remains, marked as gone, only if a kept shard names it.
 - The permissions are the newest that any survivor has.
 """
 
@@ -27,14 +27,20 @@ from holdfast_node.recovery.outcome import Outcome
 from holdfast_node.v1 import recovery_pb2 as pb
 
 JUMP = 1_000_000
-"""Of epochs, versions, and ids of groups and plans. A busy planner assigns some ten a second."""
+"""How far epochs, versions, group ids and plan ids jump. A busy planner assigns about ten a second."""
 NODE_JUMP = 100
 REVISION_JUMP = 10**9
-"""Counts only if the wall clock is behind the revisions of an earlier restore or recovery."""
+"""How far revisions jump if the wall clock is behind those of an earlier restore or recovery."""
 
 
 class NewCluster(NamedTuple):
-    """state: of the placement group. groups: one for each of `Outcome.rebuilt`. revision: of their keys."""
+    """The cluster that a recovery creates.
+
+    Attributes:
+        state: The state of the new placement group.
+        groups: A new group id for each range in `Outcome.rebuilt`.
+        revision: The revision for the keys of those groups.
+    """
 
     state: PlacementState
     groups: list[int]
@@ -42,7 +48,7 @@ class NewCluster(NamedTuple):
 
 
 def newest_rights(outcome: Outcome) -> AccessTable | None:
-    """None: no survivor has a copy."""
+    """Returns the newest access table that any survivor has, or None if none has a copy."""
     tables = [
         AccessTable(s.access_version, dict(s.access)) for s in outcome.surveys.values() if s.access_version
     ]
@@ -52,12 +58,15 @@ def newest_rights(outcome: Outcome) -> AccessTable | None:
 
 
 def active_level(outcome: Outcome) -> int:
-    """Before the recovery."""
+    """Returns the feature level that was active before the recovery."""
     return max(outcome.known.state.level, outcome.known.metadata.level)
 
 
 def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int) -> NewCluster:
-    """The placement group and the ranges without a replica start on the coordinator."""
+    """Builds the placement state of the recovered cluster.
+
+    The placement group, and any range without a surviving replica, start on the coordinator.
+    """
     old, state = outcome.known.state, PlacementState()
     seen = (old.epoch, old.next_group, outcome.known.metadata.map.epoch, *_groups(outcome))
     first = max(seen) + JUMP
@@ -123,7 +132,7 @@ def _node(outcome: Outcome, number: int) -> Node:
 
 
 def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
-    """The newest settings: of the placement group, of the metadata, or else the policy of a replica."""
+    """Returns a namespace's newest settings, from the placement state, the metadata or a replica."""
     known, name = outcome.known, entry.namespace
     space = known.state.namespaces.get(name)
     published = next((each for each in known.metadata.namespaces if each.name == name), None)
@@ -149,7 +158,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
 
 
 def _with_policy(space: Namespace, policy: Policy) -> Namespace:
-    """With the settings that a shard's log has, and that no survivor has learned as metadata."""
+    """Applies the settings that are in a shard's log but that no survivor has received as metadata."""
     space = space._replace(eviction=policy.eviction, consumers=policy.consumers, mirror=policy.mirror)
     if policy.mirror.is_copy:  # its shards have neither the budget nor the limits of their namespace
         return space

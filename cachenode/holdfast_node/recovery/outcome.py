@@ -1,4 +1,4 @@
-"""Decides what a recovery does. Pure: the surveys of the nodes that answer in, an outcome out.
+"""Decides what a recovery does, as a pure function of the surveys of the nodes that answer.
 
 The map is made from what nodes hold, because the placement group's replicas may lag behind a split. For each
 key the greatest group wins: every split, merge and move gives a key a greater one. Of a group's replicas the
@@ -32,7 +32,7 @@ from holdfast_node.placement.node_messages import ClusterMetadata
 from holdfast_node.v1 import recovery_pb2 as pb
 
 Surveys = Mapping[int, pb.RecoverySurvey]
-"""By node."""
+"""The surveys, by node id."""
 
 
 class Held(NamedTuple):
@@ -44,7 +44,10 @@ class Held(NamedTuple):
 
 
 class Known(NamedTuple):
-    """The newest that the nodes know of their cluster. state: of the placement group; empty: none has one."""
+    """The newest metadata and placement state that the surveyed nodes have.
+
+    `state` is empty if none of them has a replica of the placement group.
+    """
 
     metadata: ClusterMetadata
     state: Content
@@ -54,7 +57,7 @@ class Known(NamedTuple):
         return self.state.epoch >= self.metadata.map.epoch
 
     def addresses(self) -> dict[int, str]:
-        """Of the members."""
+        """Returns the addresses of the members."""
         if self.is_state_newest:
             return self.state.addresses()
         return {node.id: node.address for node in self.metadata.nodes}
@@ -67,8 +70,10 @@ class Known(NamedTuple):
 class Rebuilt(NamedTuple):
     """A range that gets a new group.
 
-    entry: the range; its group and replicas mean nothing. source None: no replica has survived.
-    has_majority: the source's group has one, so nothing is lost.
+    Attributes:
+        entry: The range. The entry's group and replicas are meaningless.
+        source: The replica from which to rebuild, or None if none has survived.
+        has_majority: Whether the source's group has a majority, so that nothing is lost.
     """
 
     entry: MapEntry
@@ -77,7 +82,12 @@ class Rebuilt(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """See the module docstring. surveys: of the survivors alone. held: all their replicas."""
+    """What a recovery would do: the nodes it gives up, and the shards it keeps or rebuilds.
+
+    Attributes:
+        surveys: The surveys of the survivors only.
+        held: All replicas on the survivors.
+    """
 
     known: Known
     surveys: Surveys
@@ -89,12 +99,15 @@ class Outcome(NamedTuple):
 
     @property
     def unfinished(self) -> list[pb.RecoveryAttempt]:
-        """The attempts in which survivors wait."""
+        """The recovery attempts that survivors have begun but not finished."""
         attempts = (survey.attempt for survey in self.surveys.values())
         return [attempt for attempt in attempts if attempt.incarnation and not attempt.finished]
 
     def plan_id(self) -> str:
-        """Changes if other nodes or other writes would be lost. '': there is nothing to recover."""
+        """Returns the id of the recovery plan, or '' if there is nothing to recover.
+
+        The id changes if different nodes or different writes would be lost.
+        """
         if any(self.lost <= set(attempt.lost) for attempt in self.unfinished):
             return max(self.unfinished, key=lambda attempt: attempt.incarnation).plan
         losses = [
@@ -109,12 +122,15 @@ class Outcome(NamedTuple):
         return hashlib.sha256(repr(facts).encode()).hexdigest()[:8]
 
     def to_close(self) -> set[int]:
-        """The groups that must never run again."""
+        """Returns the groups that must never run again."""
         return {each.entry.group for each in self.held} - {entry.group for entry in self.kept}
 
 
 def known_by(surveys: Surveys) -> Known:
-    """Raises node_messages.UnreadableMessage, CorruptImageError."""
+    """Extracts the newest metadata and placement state from the surveys.
+
+    Raises node_messages.UnreadableMessage or CorruptImageError if they cannot be decoded.
+    """
     versions = (node_messages.decode(survey.metadata) for survey in surveys.values())
     metadata = max(
         (each for each in versions if isinstance(each, ClusterMetadata)),
@@ -129,12 +145,15 @@ def known_by(surveys: Surveys) -> Known:
 
 
 def given_up(surveys: Surveys) -> set[int]:
-    """The nodes that an earlier attempt has declared lost. They stay lost, even if they answer."""
+    """Returns the nodes that an earlier attempt declared lost. They stay lost even if they answer."""
     return {node for survey in surveys.values() for node in survey.attempt.lost}
 
 
 def decide(answers: Surveys, running: Container[int] = ()) -> Outcome:
-    """See the module docstring. running: groups that were not closed before the present attempt."""
+    """Decides which nodes are lost, which shards are kept, and which ranges are rebuilt.
+
+    `running` lists the groups that were not closed before the current attempt.
+    """
     banned = given_up(answers)
     known = known_by({node: survey for node, survey in answers.items() if node not in banned} or answers)
     members = known.addresses().keys()
@@ -143,7 +162,7 @@ def decide(answers: Surveys, running: Container[int] = ()) -> Outcome:
     groups: dict[int, list[Held]] = {}
     for each in held:
         groups.setdefault(each.entry.group, []).append(each)
-    # An earlier attempt may have given the keys of these to a node that is lost now.
+    # An earlier attempt may have given the keys of these groups to a node that is now lost.
     ended = {each.entry.group for each in held if each.facts.closed and each.entry.group not in running}
     groups = {n: replicas for n, replicas in groups.items() if n in ended or not _is_deleted(replicas, known)}
     # Members can be missing from all metadata: those that have just joined, and those that are gone.
@@ -168,10 +187,10 @@ def decide(answers: Surveys, running: Container[int] = ()) -> Outcome:
 
 
 def _is_deleted(replicas: list[Held], known: Known) -> bool:
-    """Whether the map has replaced a group that was never sealed: its namespace was created again."""
+    """Returns whether the map has replaced an unsealed group, meaning its namespace was recreated."""
     entry = replicas[0].entry
     is_outdated = any(e.group > entry.group for e in known.shards.overlapping(entry.namespace, entry.range))
-    # A Seal would be in the log of one of any majority.
+    # Any majority would include a replica that has the Seal in its log.
     return is_outdated and _has_majority(replicas) and not any(each.facts.targets for each in replicas)
 
 
@@ -180,7 +199,7 @@ def _held(surveys: Surveys) -> list[Held]:
 
 
 def _placement_group(known: Known, held: list[Held]) -> int:
-    """The newest one, of which no survivor may have a replica."""
+    """Returns the id of the newest placement group, even if no survivor has a replica of it."""
     successors = known.state.sealed.targets if known.state.sealed is not None else ()
     groups = (each.entry.group for each in held if each.entry.namespace == PLACEMENT_NAMESPACE)
     return max([known.metadata.placement_group, *groups, *(target.group for target in successors)])
@@ -191,10 +210,9 @@ def _next_group(known: Known) -> int:
 
 
 def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
-    """The entry with the greatest group of each namespace.
+    """Returns, for each namespace, the map entry with the highest group id.
 
-    A replica of a namespace that is not known was left by a deleted one, unless its group is newer than the
-    map.
+    A replica of an unknown namespace is a leftover of a deleted one, unless its group is newer than the map.
     """
     next_group = _next_group(known)
     newer = (each.entry for each in held if each.entry.group >= next_group)
@@ -205,7 +223,7 @@ def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
 
 
 def _winners(sources: list[Held]) -> Iterator[tuple[KeyRange, Held | None]]:
-    """Divides all keys by the greatest group that has them."""
+    """Divides the key space into ranges, each with the highest group that holds it, or None."""
     starts = sorted({b"", *(bound for source in sources for bound in source.entry.range)})
     winners: list[Held | None] = [None] * len(starts)
     for source in sorted(sources, key=lambda source: source.entry.group):
@@ -233,7 +251,7 @@ def _has_majority(replicas: list[Held]) -> bool:
 
 
 def _is_replaced(replicas: list[Held], keys: KeyRange, surveys: Surveys) -> bool:
-    """Whether a group on the lost nodes may have taken writes to these keys after a Seal."""
+    """Returns whether a group on the lost nodes may have accepted writes to these keys after a Seal."""
     for facts in (each.facts for each in replicas):
         for target in facts.targets:
             overlaps = (not keys.end or target.start < keys.end) and (

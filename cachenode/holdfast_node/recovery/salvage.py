@@ -45,7 +45,12 @@ from holdfast_node.v1 import recovery_pb2 as pb
 
 
 class SalvagedReplica(NamedTuple):
-    """last_index: of what is kept; None: nothing is. noted_index: it once had this entry; 0: not known."""
+    """What could be salvaged of one replica.
+
+    Attributes:
+        last_index: The last log index that is kept, or None if nothing is.
+        noted_index: An index that the replica is known to have had once, or 0 if unknown.
+    """
 
     group: int
     namespace: str
@@ -54,7 +59,11 @@ class SalvagedReplica(NamedTuple):
 
 
 def salvage(path: Path, aside: Path, *, dry_run: bool) -> list[SalvagedReplica]:
-    """See the module docstring. aside: a new folder in `path`. Raises DirectoryRefusedError, OSError."""
+    """Repairs a damaged data directory so that it can join a recovery, and returns what was kept.
+
+    The original files are preserved in `aside`, a new folder in `path`. Raises DirectoryRefusedError or
+    OSError.
+    """
     known = DataDirectory.peek(path)
     if known is None:
         raise DirectoryRefusedError(f"{path} has no {NODE}: without it, nothing can be salvaged")
@@ -122,7 +131,7 @@ class _Salvage:
         return log is not None and log.state.is_replica and log.state.last >= index
 
     def is_needed(self) -> bool:
-        """Whether the node would refuse to start."""
+        """Returns whether the directory is so damaged that the node would refuse to start."""
         try:
             self._directory.check_wal(self._disk, replay_wal(self._disk, FOLDER))
         except (WalDamaged, LogShortened, FileNotFoundError):
@@ -130,12 +139,12 @@ class _Salvage:
         return any(self._logs[g].state.retired or self._unreadable_indexes(g) for g in self._groups)
 
     def _unreadable_indexes(self, group: int) -> list[int]:
-        """Of the snapshots that are newer than the one that is kept."""
+        """Returns the indexes of the snapshots that are newer than the one that is kept."""
         kept = self._snapshots.get(group)
         return [index for index in self._indexes.get(group, ()) if kept is None or index > kept.index]
 
     def replicas(self) -> list[SalvagedReplica]:
-        """All that the WAL still knows, or that have a snapshot."""
+        """Returns every replica that the WAL still knows or that has a snapshot."""
         found = []
         for group in self._groups:
             state, note = self._logs[group].state, self._notes.get(group)
@@ -145,7 +154,7 @@ class _Salvage:
         return found
 
     def store(self, aside: Path) -> None:
-        """Changes the directory. Raises DirectoryRefusedError, OSError."""
+        """Writes the salvaged state to the directory. Raises DirectoryRefusedError or OSError."""
         disk = FileDisk(self._directory.path)
         self._check_room(disk)
         self._close_all_groups()
@@ -174,7 +183,8 @@ class _Salvage:
         earlier = max(stored_attempt(directory), published, key=lambda attempt: attempt.incarnation)
         heard = self._metadata.incarnation if self._metadata is not None else 0
         known = max(directory.cluster_incarnation, heard, earlier.incarnation)
-        # Above the running cluster, whose metadata would finish it. Below any recovery without this node.
+        # The incarnation must be above the running cluster's, whose metadata would otherwise finish the
+        # attempt, and below that of any recovery without this node.
         incarnation = (known or 1000 * system.wall_ms()) + 1
         attempt = pb.RecoveryAttempt(
             plan=f"{incarnation & 0xFFFF_FFFF:08x}",
@@ -184,11 +194,14 @@ class _Salvage:
             closed=sorted({*self._logs, *self._notes, *self._indexes}),
         )
         if directory.saved_access() is None and table is not None:
-            store_table(directory, table)  # at the new level, no file means: not known
+            store_table(directory, table)  # at the new level, a missing file means unknown
         directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
 
     def _replace_notes(self, disk: Disk, wal_id: bytes) -> None:
-        """Keeps those that are still true: they tell the plan of the recovery how old a replica is."""
+        """Rewrites the file of committed indexes, keeping the ones that still hold.
+
+        They tell the recovery plan how old a replica is.
+        """
         if committed_index.PATH in disk.names(""):
             disk.unlink(committed_index.PATH)
         with closing(CommittedIndexes.open(disk, wal_id)) as notes:
@@ -210,7 +223,7 @@ def _saved_metadata(directory: DataDirectory) -> ClusterMetadata | None:
 
 
 def _creation_record(entry: MapEntry, snapshot: SnapshotInfo) -> Created:
-    """For a shard of which the WAL knows nothing any more."""
+    """Reconstructs the creation record of a shard that the WAL no longer knows."""
     members = tuple(replica.node for replica in entry.replicas)
     descriptor = ReplicaDescriptor(entry.namespace, *entry.range, members, units=entry.units)
     about = node_messages.encode_descriptor(descriptor)
@@ -218,7 +231,10 @@ def _creation_record(entry: MapEntry, snapshot: SnapshotInfo) -> Created:
 
 
 def _keep_originals(path: Path, aside: Path) -> None:
-    """As hard links, which take no space. These files are replaced, never changed."""
+    """Preserves the original files in `aside`.
+
+    Hard links are used because they take no space, and these files are only ever replaced, never modified.
+    """
     aside.mkdir(mode=0o700)
     for name in (FOLDER, snapshot_files.FOLDER):
         if (path / name).is_dir():
@@ -236,7 +252,7 @@ def _link_or_copy(source: str, target: str) -> None:
 
 @contextmanager
 def _for_owner(path: Path, aside: Path) -> Iterator[None]:
-    """If root runs this, the files that it makes must still belong to the node's user."""
+    """Gives the files that the block creates to the node's user, if the block runs as root."""
     owner = (path / NODE).stat()
     try:
         yield

@@ -1,4 +1,4 @@
-"""The service holdfast.v1.Recovery. The work is in holdfast_node/recovery."""
+"""The handlers of holdfast.v1.Recovery, which delegate to coordinator.py and survivor.py."""
 
 from __future__ import annotations
 
@@ -25,8 +25,6 @@ from holdfast_node.v1 import recovery_pb2 as private
 
 
 class RecoveryService:
-    """Handlers of Recovery."""
-
     def __init__(
         self, core: NodeCore, survivor: Survivor, directory: DataDirectory, forwarder: Forwarder
     ) -> None:
@@ -36,7 +34,7 @@ class RecoveryService:
         self._applying: set[asyncio.Task[Any]] = set()
 
     def methods(self) -> list[Method]:
-        """What the ports serve."""
+        """Returns the gRPC methods of the Recovery service."""
         own: dict[str, Handler] = {
             "GetRecoveryPlan": self._plan,
             "ApplyRecovery": self._apply,

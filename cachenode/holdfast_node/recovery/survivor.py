@@ -65,7 +65,12 @@ SNAPSHOT_S = 120.0
 
 @dataclass(slots=True)
 class _Closed:
-    """facts: as they were at the monotonic time `at`. applied: the last entry in the replica's state."""
+    """A replica that a recovery has closed.
+
+    Attributes:
+        facts: The replica's status at the monotonic time `at`.
+        applied: The index of the last entry that the replica's state contains.
+    """
 
     replica: LocalReplica
     group: Group
@@ -86,7 +91,10 @@ class GivenUpError(DirectoryRefusedError):
 
 
 def stored_attempt(directory: DataDirectory) -> pb.RecoveryAttempt:
-    """Empty: the node has taken part in no recovery. Raises DirectoryRefusedError."""
+    """Loads the stored recovery attempt, which is empty if the node has taken part in none.
+
+    Raises DirectoryRefusedError if the file is damaged.
+    """
     try:
         return pb.RecoveryAttempt.FromString(directory.saved_recovery())
     except DecodeError:
@@ -94,7 +102,7 @@ def stored_attempt(directory: DataDirectory) -> pb.RecoveryAttempt:
 
 
 class Survivor:
-    """See the module docstring. Call `resume` once the replicas are open."""
+    """Performs the steps of a recovery on this node. Call `resume` once the replicas are open."""
 
     def __init__(
         self,
@@ -109,8 +117,8 @@ class Survivor:
     ) -> None:
         """Reads the attempt that an earlier process stored. Raises DirectoryRefusedError.
 
-        lost_changed: called after `lost` has grown. switch: serves clients under another incarnation.
-        strangers: see `RecoverySurvey`.
+        `lost_changed` is called after the set of lost nodes has grown, and `switch` starts serving clients
+        under another incarnation. `strangers` fills the field of that name in `RecoverySurvey`.
         """
         self.node = core.node
         self._core = core
@@ -136,7 +144,10 @@ class Survivor:
         core.metadata_listeners.add(self._finish)
 
     def latest(self) -> pb.RecoveryAttempt:
-        """The attempt in which this node took part, or that preceded its joining. Empty: there was none."""
+        """Returns the latest attempt that this node took part in or that preceded its joining.
+
+        The result is empty if there was none.
+        """
         published = pb.RecoveryAttempt.FromString(self._gate.table.rows.get(RECOVERED, b""))
         return published if published.incarnation > self._attempt.incarnation else self._attempt
 
@@ -144,12 +155,12 @@ class Survivor:
         """Stores that the cluster was recovered without this node, which then never starts again."""
         try:
             self._store(pb.RecoveryAttempt(incarnation=incarnation, lost=[self.node]))
-        except OSError as problem:  # it ends at each contact instead
+        except OSError as problem:  # the node will exit at each contact instead
             log.warning("recovery.not_stored: %s", problem)
         return GivenUpError(self._directory)
 
     def resume(self) -> None:
-        """After a restart: closes the groups again, before they can send a message."""
+        """Closes the recovery's groups again after a restart, before they can send a message."""
         self._obey_attempt()
         if self._attempt.finished:
             self._retire_closed()
@@ -159,7 +170,7 @@ class Survivor:
     # ---- the survey ------------------------------------------------------------------------------------
 
     def survey(self) -> pb.RecoverySurvey:
-        """All that this node knows and holds."""
+        """Describes everything that this node knows and holds."""
         core, gate, now = self._core, self._gate, self._driver.clock.monotonic()
         found = pb.RecoverySurvey(
             cluster_id=self._directory.identity.cluster_id,
@@ -183,7 +194,11 @@ class Survivor:
     # ---- steps -----------------------------------------------------------------------------------------
 
     async def take(self, step: pb.RecoveryStep) -> pb.RecoverySurvey:
-        """Takes a step. The survey is empty unless it asks or closes. Raises HoldfastError, OSError."""
+        """Performs one step of the coordinator.
+
+        The returned survey is empty unless the step is a query or closes groups. Raises HoldfastError or
+        OSError.
+        """
         if not step.kind:
             return self.survey()
         async with self._lock:
@@ -202,7 +217,10 @@ class Survivor:
         return pb.RecoverySurvey()
 
     async def start_placement(self, attempt: pb.RecoveryAttempt, state: PlacementState) -> None:
-        """On the coordinator: creates the new placement group, which can finish by itself."""
+        """Creates the new placement group on the coordinator.
+
+        That group can finish the recovery by itself.
+        """
         replicas = self._core.addresses.replicas_of(state.placement.replicas)
         async with self._lock:
             self._check(attempt, may_begin=False)
@@ -241,7 +259,7 @@ class Survivor:
 
     def _store(self, attempt: pb.RecoveryAttempt) -> None:
         if self._directory.saved_access() is None and self._gate.is_known.is_set():
-            store_table(self._directory, self._gate.table)  # at the new level, no file means: not known
+            store_table(self._directory, self._gate.table)  # at the new level, a missing file means unknown
         self._directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
         self._attempt = attempt
 
@@ -329,7 +347,7 @@ class Survivor:
             free_in_steps(
                 self._closed.pop(group).replica.state, self._driver.clock.monotonic, self._driver.call_later
             )
-        for group in self._driver.store.groups():  # of an attempt that ended before the creation record
+        for group in self._driver.store.groups():  # left by an attempt that wrote no creation record
             if self._driver.creation_record(group) is None and group not in self._driver.unfinished_copies():
                 self._driver.files(partial(self._driver.store.remove_group, group), lambda _: None)
 

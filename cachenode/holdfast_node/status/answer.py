@@ -1,4 +1,4 @@
-"""The response of GetStatus: what one caller may see of a gathering."""
+"""Builds the GetStatus response from the part of the gathered status that the caller may see."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _REFUSING: Final = UNAVAILABLE | {"source-fenced"}
 def status_message(
     found: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
 ) -> pb.GetStatusResponse:
-    """Without `node` and `placement_age_ms`."""
+    """Builds a GetStatus response, except for `node` and `placement_age_ms`."""
     picture, overview = found.picture, found.picture.overview
     problems = visible_problems(found.problems, grants)
     answer = pb.GetStatusResponse(
@@ -72,7 +72,7 @@ def status_message(
 
 
 def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grants) -> list[Shard]:
-    """Returns their shards."""
+    """Adds the namespaces that the caller may see to the response, and returns their shards."""
     picture, total = found.picture, Sums()
     visible: list[Shard] = []
     spaces = found.stored.namespaces if found.stored and not found.placement_problem else []
@@ -106,7 +106,7 @@ def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grant
 
 
 def _add_content(status: pb.NamespaceStatus, rows: list[pb.ShardStatus], picture: Picture) -> None:
-    """Its size, and its age if it is a mirror."""
+    """Fills in a namespace's size, and its lag if it is a mirror."""
     own = status.namespace
     own.keys, own.bytes = sum(row.keys for row in rows), sum(row.bytes for row in rows)
     own.uncounted_shards = sum(not row.HasField("keys") for row in rows)
@@ -140,7 +140,7 @@ def _latency(rates: Sums, name: str) -> pb.Latency | None:
 
 
 def visible_problems(problems: list[Problem], grants: Grants) -> list[Problem]:
-    """The problems that the caller may see, in the same order."""
+    """Returns the problems that the caller may see, in the same order."""
     return problems if grants.may_monitor else [each for each in problems if concerns(each, grants)]
 
 
@@ -162,7 +162,7 @@ def findings_of(visible: Iterable[Problem], grants: Grants) -> list[pb.Finding]:
 
 
 def concerns(problem: Problem, grants: Grants) -> bool:
-    """Whether a caller without the role monitor may see the problem."""
+    """Returns whether a caller without the monitor role may see the problem."""
     if problem.job:
         return may_read_job(grants, problem.namespace, problem.job)
     if problem.kind == "worker-lost":

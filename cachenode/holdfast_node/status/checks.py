@@ -1,4 +1,6 @@
-"""The checks that only nodes run. Those that commands run too are in holdfast/_shared/status/problems.py.
+"""The health checks that only nodes run.
+
+The ones shared with commands are in holdfast/_shared/status/problems.py.
 
 The thresholds are those of the alerts in deploy/prometheus-rules.yaml.
 """
@@ -31,7 +33,7 @@ BACKUP_AGE_S_MAX: Final = 30 * 3600
 
 
 def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> Iterable[Problem]:
-    """What nodes report about themselves, and their memory."""
+    """Yields the problems that nodes report about themselves, and findings about their memory."""
     for node in nodes:
         if node.id not in reports:
             continue
@@ -50,7 +52,10 @@ def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> It
 
 
 def backup_problems(reports: Iterable[Report], now_ms: int) -> Iterable[Problem]:
-    """Many caches need no backup, so a cluster that never had one has no problem."""
+    """Reports a latest backup that is too old.
+
+    Many caches need no backup, so a cluster that has never had one gets no finding.
+    """
     latest_ms = max((report.answer.backup_ms for report in reports), default=0)
     age_s = (now_ms - latest_ms) / 1000
     if -age_s > BACKUP_AGE_S_MAX:
@@ -60,7 +65,10 @@ def backup_problems(reports: Iterable[Report], now_ms: int) -> Iterable[Problem]
 
 
 def spread_problems(overview: Overview) -> Iterable[Problem]:
-    """Most shards share their nodes with others, so a set of nodes that is well spread is checked once."""
+    """Reports groups whose replicas are poorly spread.
+
+    Most shards share their nodes with others, so a well-spread set of nodes is checked only once.
+    """
     good = set()
     for shard in overview.groups:
         if shard.replicas not in good:
@@ -70,7 +78,7 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
 
 
 def _host_rule(nodes: Sequence[pb.Node], groups: Iterable[Shard] = ()) -> HostRule:
-    """groups: the map may still name nodes that have lost their data."""
+    """Builds the host rule, including nodes that have lost their data but that `groups` still name."""
     addresses = {replica.node: replica.address for shard in groups for replica in shard.replicas}
     addresses.update((node.id, node.address) for node in nodes)
     staying = (node.id for node in nodes if not (node.draining or node.expected or node.replaced))
@@ -87,7 +95,9 @@ def _named(shards: Sequence[Shard]) -> str:
 
 
 def host_problems(overview: Overview) -> Iterable[Problem]:
-    """Hosts whose loss would stop a group: they hold too many of its replicas, or others are missing.
+    """Reports hosts whose loss would stop a group.
+
+    Such a host holds too many of the group's replicas, or other replicas are missing.
 
     A cluster on a single host is not reported, because nobody expects it to survive the loss of that host.
     """
@@ -122,13 +132,16 @@ def host_problems(overview: Overview) -> Iterable[Problem]:
 
 
 def _indispensable(hosts: HostRule, running: Collection[int], replicas: int) -> set[str]:
-    """The hosts without which the running replicas of a group are no majority. Empty if it has none now."""
+    """Returns the hosts whose loss would cost a group its majority, or none if it has no majority."""
     spare = len(running) - (replicas // 2 + 1)
     return {host for host, count in hosts.counts(running).items() if 0 <= spare < count}
 
 
 def drain_problems(overview: Overview) -> Iterable[Problem]:
-    """Draining nodes with replicas that no other node can take. A slow move is `plan_problems`' matter."""
+    """Reports draining nodes with replicas that no other node can take.
+
+    `plan_problems` reports slow moves.
+    """
     draining = [node.id for node in overview.nodes if node.draining]
     if not draining:
         return
@@ -168,9 +181,10 @@ def _keeps_replicas(node: pb.Node) -> bool:
 def due_replicas(
     spaces: Iterable[Namespace], nodes: Sequence[pb.Node], *, was_recovered: bool
 ) -> DueReplicas:
-    """A cluster may be meant to have few nodes, unless a recovery has left it with them.
+    """Computes how many replicas the shards of each namespace should have by now.
 
-    Nodes that are cordoned or down count, because their absence does not make a single replica any safer.
+    A cluster may have few nodes on purpose, unless a recovery has left it that way. Nodes that are cordoned
+    or down count, because their absence does not make a single replica any safer.
     """
     hosts, keepers = _host_rule(nodes), [node.id for node in nodes if _keeps_replicas(node)]
     due = {
@@ -182,7 +196,7 @@ def due_replicas(
 
 
 def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
-    """The shards of a namespace, or the placement group, that have fewer replicas than wanted.
+    """Reports a namespace's shards, or the placement group, if they have too few replicas.
 
     Redundancy that was lost is critical. A cluster that grows has lost nothing, and gets a warning.
     """
@@ -207,7 +221,7 @@ def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: P
 
 
 def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
-    """Limits and budgets that refuse operations, or soon will, and shards with too few replicas."""
+    """Reports limits and budgets that refuse operations or soon will, and under-replicated shards."""
     name = space.name
     for limit in sorted(picture.refusing_limits(name)):
         yield Problem("at-limit", f"the limit on {limit} refuses operations of {name}", namespace=name)
@@ -227,7 +241,10 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Pi
 
 
 def mirror_problems(picture: Picture) -> Iterable[Problem]:
-    """The nodes measure these, so they are also found when no worker is left."""
+    """Reports fenced sources and lagging mirrors.
+
+    The nodes measure these themselves, so they are reported even if no worker is left.
+    """
     for name in sorted(picture.fenced_sources):
         text = f"namespace {name} refuses writes, because its mirror is silent"
         yield Problem("source-fenced", text, namespace=name)
@@ -238,7 +255,10 @@ def mirror_problems(picture: Picture) -> Iterable[Problem]:
 
 
 def queue_problems(space: pb.Namespace) -> Iterable[Problem]:
-    """space: as the placement leader lists it, with the statistics of its consumers."""
+    """Reports consumers whose queues are filling up or stuck, or that have set changes aside.
+
+    `space` must come from the placement leader's listing, which includes the consumers' stats.
+    """
     for consumer in space.consumers:
         queue, name = consumer.figures, f"consumer {consumer.name} of {space.name}"
         if queue.fullness > QUEUE_SHARE_MAX:

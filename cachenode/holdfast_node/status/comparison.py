@@ -32,21 +32,27 @@ from holdfast_node.status.differences import Differences
 log = logging.getLogger(__name__)
 
 RETRY_S = 5.0
-"""Until a group without a result, or with a difference, is compared again. Also between searches for work."""
+"""The delay before a group with no result or with a difference is compared again.
+
+It is also the interval between searches for work.
+"""
 BATCH_GROUPS = 32
 BATCH_BYTES = 8 << 20
-"""The states of a batch stay frozen until they are read. A larger shard is a batch of its own."""
+"""The maximum size of a batch, whose states stay frozen until read. A larger shard is its own batch."""
 GROUPS_PER_S = 10
 KEYS_PER_S = 2000
 BYTES_PER_S = 2 << 20
-"""The rest after a batch is the sum of these three times: several hundred times the work of one replica."""
+"""One of the three rates that determine the pause after a batch.
+
+The pause is the sum of the three resulting times, which is several hundred times the work of one replica.
+"""
 TIMEOUT_S = 600.0
 
 _Request = pb.ListReplicasRequest
 
 
 class Comparison:
-    """See the module docstring."""
+    """The background task that compares the digests of each group's replicas."""
 
     def __init__(
         self,
@@ -57,7 +63,7 @@ class Comparison:
         results: Differences,
         interval_s: float,
     ) -> None:
-        """interval_s: the least time between two comparisons of a group that is well."""
+        """Creates the task. `interval_s` is the minimum time between comparisons of a healthy group."""
         self._core = core
         self._clock = core.driver.clock
         self._nodes = nodes
@@ -66,10 +72,10 @@ class Comparison:
         self._results = results
         self._interval_s = interval_s
         self._retry_s = min(RETRY_S, interval_s)
-        self._due: dict[int, float] = {}  # by group; absent: now
+        self._due: dict[int, float] = {}  # by group; a missing group is due now
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Compares one batch after another, with pauses in between, until cancelled."""
         rest_s = self._retry_s
         while True:
             await asyncio.sleep(rest_s)
@@ -81,7 +87,10 @@ class Comparison:
                 log.exception("replica.comparison_failed")
 
     def _next_batches(self) -> list[list[MapEntry]]:
-        """The most overdue groups with a difference, so that a repair shows soon, and those without."""
+        """Returns up to two batches of the most overdue groups.
+
+        Groups with a known difference get a batch of their own, so that a repair shows soon.
+        """
         core, results, now = self._core, self._results, self._clock.monotonic()
         if not core.epoch:  # the map may be outdated
             return []
@@ -124,7 +133,7 @@ class Comparison:
         return rest_s + len(at) / GROUPS_PER_S
 
     async def _indexes_ahead(self, node: int, groups: list[int]) -> dict[int, int]:
-        """For as many of the groups as fit into a batch: an index that their replicas reach soon."""
+        """Returns an index that the replicas will soon reach, for as many groups as fit into a batch."""
         request = _Request(digests=_Request.DIGESTS_OMITTED, groups=groups)
         ahead, reading = await indexes_ahead(lambda: self._ask(node, request))
         sizes = {replica.group: replica.status.bytes for replica in reading}
@@ -138,7 +147,7 @@ class Comparison:
         return at
 
     async def _ask(self, node: int, request: pb.ListReplicasRequest) -> list[NodeReplica]:
-        """The replicas on a node. Empty if it does not answer."""
+        """Fetches the replicas on a node, or returns an empty list if it does not answer."""
         answer = pb.ListReplicasResponse()
         try:
             if node == self._core.node:
@@ -157,5 +166,8 @@ def _members(entry: MapEntry) -> set[int]:
 
 
 def _go_together(one: MapEntry, other: MapEntry) -> bool:
-    """The placement group goes alone: a node computes its digest before it waits for the shards' indexes."""
+    """Returns whether two groups can be compared in the same batch.
+
+    The placement group goes alone, because a node computes its digest before waiting for the shards' indexes.
+    """
     return _members(one) == _members(other) and bool(one.namespace) == bool(other.namespace)

@@ -26,8 +26,8 @@ class Difference(NamedTuple):
     """Replicas whose states differ at one index. Stored as JSON.
 
     Attributes:
-        nodes: those that differ from the majority; all if no majority agrees.
-        start, end: the group's span, in hex.
+        nodes: The nodes that differ from the majority, or all nodes if no majority agrees.
+        start, end: The group's span, in hex.
     """
 
     group: int
@@ -38,17 +38,18 @@ class Difference(NamedTuple):
     text: str
 
     def overlaps(self, entry: MapEntry) -> bool:
-        """Whether the entry has some of its keys."""
+        """Returns whether the map entry covers any of the affected keys."""
         start, end = entry.span()
         return start < bytes.fromhex(self.end) and bytes.fromhex(self.start) < end
 
 
 class Differences:
-    """See the module docstring.
+    """The results of this node's replica comparisons.
 
     Attributes:
-        found: by the group that has the keys now.
-        compared_at: by group, in seconds of the wall clock. 0: it is this node's turn, without a result yet.
+        found: The known differences, by the group that now has the keys.
+        compared_at: When each group was last compared, in wall clock seconds, or 0 if this node is
+            responsible but has no result yet.
     """
 
     def __init__(self, directory: DataDirectory) -> None:
@@ -62,7 +63,7 @@ class Differences:
             log.warning("replica.differences_unreadable: %s", problem)
 
     def record(self, entry: MapEntry, index: int, digests: Mapping[int, str], wall_s: float) -> None:
-        """Takes the digests of all replicas of a group at one index, by node."""
+        """Records a comparison, given the digests of all a group's replicas at one index, by node."""
         group, known = entry.group, self.found.get(entry.group)
         self.compared_at[group] = wall_s
         votes = Counter(digests.values())
@@ -77,7 +78,7 @@ class Differences:
             self._replace({number: other for number, other in self.found.items() if number != group})
 
     def follow(self, groups: Mapping[int, MapEntry]) -> None:
-        """Forgets the groups that have ended, and passes their differences on. groups: all present ones."""
+        """Forgets the groups that are no longer in `groups`, and passes on their differences."""
         self.compared_at = {group: at for group, at in self.compared_at.items() if group in groups}
         ended = [difference for group, difference in self.found.items() if group not in groups]
         if ended:
@@ -92,11 +93,11 @@ class Differences:
             log.warning("replica.differences_not_kept: %s", problem)
 
     def problems(self) -> list[str]:
-        """One sentence for each difference."""
+        """Returns a description of each difference."""
         return sorted({difference.text for difference in self.found.values()})
 
     def samples(self) -> Iterator[tuple[str, tuple[int, ...], float]]:
-        """See metrics.Facts.labelled_figures."""
+        """Yields the comparison metrics as (name, labels, value)."""
         for group, wall_s in self.compared_at.items():
             yield "replicas_compared_timestamp_seconds", (group,), wall_s
         for group, difference in self.found.items():

@@ -45,31 +45,37 @@ from holdfast_node.status.picture import Picture, Report
 
 ANSWER_S: Final = 1.0
 SETTLE_S: Final = 0.4
-"""Nodes answer at slightly different times. So a split or a transfer of leadership can look like a shard
-without a leader. An outage that is new is looked at again after this time."""
+"""The delay after which a new outage is checked a second time.
+
+Nodes answer at slightly different times, so a split or a leadership transfer can look like a shard without a
+leader.
+"""
 
 # Callers are advised to ask less often as the answer grows, so that each costs a fixed share of a core.
 # `python -m bench.open_page` measures it.
 REFRESH_MS_MIN: Final = 1000
 SHARD_MS, NAMESPACE_MS, NODE_MS = 4, 25, 50
 CALM_FACTOR: Final = 2.5
-"""While nothing happens, the placement leader, and the nodes of a large cluster, are asked less often."""
+"""How much less often a calm cluster's placement leader, and nodes if it is large, are queried."""
 JOBS_S_MIN, JOB_S = 2.0, 0.02
 """The pause after reading the jobs, and what each job adds to it."""
 OVERDUE_S: Final = 10.0
-"""What the cluster stores is known from the last answer, until the next one is this late."""
+"""How late a response about plans or jobs may be before the previous one is no longer used."""
 SHARED_FOR: Final = 0.9
-"""Of the time between gatherings. So a caller that waits all of it gets a new one."""
+"""The share of the refresh interval for which a result is reused.
+
+It is below 1, so that a caller that waits the whole interval gets a new result.
+"""
 
 _REQUEST: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, for_status=True)
 
 
 class Stored(NamedTuple):
-    """The answers of the placement leader.
+    """The responses of the placement leader.
 
     Attributes:
-        at: when they were asked for, in monotonic seconds.
-        namespaces: with the statistics of their consumers. Empty if there is no consumer.
+        at: When they were requested, in monotonic seconds.
+        namespaces: The namespaces with their consumers' stats, or empty if there are no consumers.
     """
 
     at: float
@@ -80,11 +86,11 @@ class Stored(NamedTuple):
 
 
 class Gathered(NamedTuple):
-    """The result of a gathering.
+    """The status of the cluster, as gathered from all nodes.
 
     Attributes:
-        problems: the gravest first, and those of one kind together.
-        namespaces: by this node's copy, without sizes.
+        problems: The findings, most severe first and grouped by kind.
+        namespaces: The namespaces according to this node's metadata, without sizes.
     """
 
     picture: Picture
@@ -98,7 +104,7 @@ class Gathered(NamedTuple):
 
 
 def why_silent(problem: HoldfastError | None) -> str:
-    """The end of a sentence about a node without an answer. problem: as in `NodeReply`."""
+    """Explains the error of a `NodeReply`, as the end of a sentence about the node."""
     if problem is None:
         return "is down"
     if problem.reason is Reason.DEADLINE:
@@ -108,7 +114,7 @@ def why_silent(problem: HoldfastError | None) -> str:
 
 
 def _report_of(reply: NodeReply) -> Report | str:
-    """The node's answer, or else the end of a sentence about the node."""
+    """Returns the node's report, or else the end of a sentence that says why there is none."""
     if reply.answer is None:
         return why_silent(reply.problem)
     if reply.answer.node != reply.node:
@@ -144,13 +150,13 @@ class Gatherer:
         self._access = upkeep.AccessCheck(context.gate)
 
     async def latest(self) -> Gathered:
-        """The running gathering, or the last one if it is recent, or else a new one."""
+        """Returns the cluster's status, sharing a query that is running or recent if there is one."""
         if self._task is None or (self._task.done() and self._is_due()):
             self._task = asyncio.create_task(self._gather())
         return await asyncio.shield(self._task)  # others wait for it, too
 
     async def once(self) -> Gathered:
-        """A new gathering that is not kept, for a single caller that asks rarely."""
+        """Gathers a fresh status without caching it, for a single caller that asks rarely."""
         found, self._last = await self._gather(), None
         return found
 
@@ -166,7 +172,7 @@ class Gatherer:
         return now >= self._shared_until and (now >= self._calm_until or self._local_signs() != self._signs)
 
     def _local_signs(self) -> object:
-        """Changes when this node sees an election, a new map, or a node that comes or goes."""
+        """Returns a value that changes with an election, a new map, or a node that comes or goes."""
         context = self._context
         terms = sum(group.term for group in self._core.driver.groups.values())
         peers = self._core.addresses.peers_of(context.node)
@@ -179,7 +185,7 @@ class Gatherer:
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
         picture, shards = await self._look(stored)
-        if picture.outages - self._outages and context.now() < began + ANSWER_S:  # later, a node is silent
+        if picture.outages - self._outages and context.now() < began + ANSWER_S:  # if later, a node timed out
             await asyncio.sleep(began + SETTLE_S - context.now())
             wall_ms, signs = context.wall_ms(), self._local_signs()
             picture, shards = await self._look(stored)
@@ -203,7 +209,7 @@ class Gatherer:
     def _checks(
         self, picture: Picture, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
     ) -> Iterator[Iterable[Problem]]:
-        """The problems of each check."""
+        """Yields the findings of each check in turn."""
         yield picture.problems
         yield checks.node_problems(picture.overview.nodes, picture.reports)
         yield checks.backup_problems(picture.reports.values(), now_ms)
@@ -224,7 +230,10 @@ class Gatherer:
         yield self._stored_problems(spaces, now_ms)
 
     def _stored_problems(self, spaces: list[pb.Namespace], now_ms: int) -> Iterable[Problem]:
-        """One late answer must not end a finding, and no answer must not look like good health."""
+        """Yields the findings about jobs, plans and queues, or a finding that they are unchecked.
+
+        One late response must not end a finding, and a missing response must not look like good health.
+        """
         oldest, unchecked = self._context.now() - OVERDUE_S, []
         if self._jobs_until > oldest:
             yield from self._job_problems
@@ -246,7 +255,10 @@ class Gatherer:
     # ---- the nodes -------------------------------------------------------------------------------------
 
     async def _look(self, stored: asyncio.Future[Any]) -> tuple[Picture, ShardMap]:
-        """Asks every node once. stored: ends when the placement leader has answered, or has had its time."""
+        """Queries every node once, and builds a view of the cluster.
+
+        `stored` completes when the placement leader has answered or timed out.
+        """
         context, shards, at = self._context, self._context.routing.map, self._context.now()
         peers = self._core.addresses.peers_of(context.node)
         asking = ask_nodes(context, self._forwarder, peers, _REQUEST, ANSWER_S, caller=None)
@@ -290,7 +302,7 @@ class Gatherer:
     # ---- what the cluster stores -----------------------------------------------------------------------
 
     async def _ask_placement(self) -> None:
-        """Keeps the earlier answers if the leader gives none."""
+        """Queries the placement leader, keeping its earlier responses if it does not answer."""
         admin, call, self._is_led = self._placement.admin, self._call(), False
         handlers = admin.handlers()
         asking: list[Awaitable[Any]] = [
@@ -309,7 +321,7 @@ class Gatherer:
                 self._is_led = True
 
     def _why_not_led(self, picture: Picture) -> str:
-        """As `placement_problem` in cluster.proto."""
+        """Returns why the placement leader has not answered, for `placement_problem` in cluster.proto."""
         if self._is_led:
             return ""
         group = picture.overview.placement
@@ -318,7 +330,7 @@ class Gatherer:
         return self._placement.leader.why_no_leader()
 
     async def _read_jobs(self) -> None:
-        """If that is due. Keeps the earlier problems if their shard gives no answer."""
+        """Refreshes the findings about jobs when due, keeping the old ones if their shard is silent."""
         now = self._context.now()
         if JOBS_NAMESPACE not in self._core.namespaces:
             self._job_problems, self._jobs_until = [], now

@@ -1,6 +1,6 @@
-"""Joins what the nodes have answered into one picture of the cluster. Makes no call.
+"""Combines the nodes' responses into one view of the cluster, without making any calls.
 
-A picture holds what an administrator may see. answer.py takes from it what a caller may see.
+The view holds everything that an administrator may see. answer.py selects what a given caller may see.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from holdfast.v1 import placement_pb2 as placement
 
 HOT_KEYS_MAX: Final = 10
 RECENT_S: Final = 15.0
-"""Rates are measured from a picture for this long after the next one is due."""
+"""How long after the next view is due the previous one still serves as the baseline for rates."""
 SPAN_S_MIN: Final = 0.5
-"""A few operations right after the start of a node are no high rate."""
+"""The shortest span for a rate, so that a few operations just after a start do not inflate it."""
 NO_ANSWER, STOPPED = -1, -2
 
 
 class Report(NamedTuple):
-    """The answer of a node. at: when it arrived, in monotonic seconds."""
+    """A node's response, and the monotonic time at which it arrived."""
 
     answer: placement.ListReplicasResponse
     at: float
 
     @property
     def disk(self) -> str:
-        """As Node.disk. Releases that give no statistics do not report it."""
+        """The state of the disk, as in Node.disk. It is empty for releases that send no stats."""
         states = (state for state in ("fault", "full", "low") if f"disk-{state}" in self.answer.own_problems)
         return next(states, "ok" if self.answer.HasField("figures") else "")
 
 
 class DueReplicas(NamedTuple):
-    """counts: by namespace, how many a shard should have by now. The placement group has the name ""."""
+    """How many replicas a shard should have by now, by namespace. The placement group's name is empty."""
 
     counts: Mapping[str, int]
     was_recovered: bool
@@ -49,24 +49,25 @@ _NONE_DUE: Final = DueReplicas({}, was_recovered=False)
 
 
 class Picture:
-    """The cluster at one moment.
+    """A view of the cluster at one moment.
 
     Attributes:
-        next_at: when a caller that keeps polling asks for the next picture. The gatherer sets it.
-        problems: of nodes, leaders and replicas.
-        outages: node and group of those problems that are about a missing node or leader.
-        is_served: whether every group has a leader that has answered.
-        shards: by group, with the placement group.
-        rates: by namespace, per second.
-        counting: the nodes that have given counters.
-        mirror_ages_s: by mirror, of the shards whose leaders have answered. Infinite: a copy is not complete.
-        fenced_sources: the namespaces that refuse writes, because their mirror is silent.
+        next_at: When a caller that keeps polling will request the next view. The gatherer sets this.
+        problems: The findings about nodes, leaders and replicas.
+        outages: The node and group of each finding about a missing node or leader.
+        is_served: Whether every group has a leader that has answered.
+        shards: The status of each group, including the placement group.
+        rates: The per-second rates of each namespace.
+        counting: The nodes that have sent counters.
+        mirror_ages_s: Each mirror's lag over the shards whose leaders have answered. It is infinite while a
+            copy is incomplete.
+        fenced_sources: The namespaces that refuse writes because their mirror is silent.
     """
 
     def __init__(
         self, overview: Overview, reports: Mapping[int, Report], at: float, due: DueReplicas = _NONE_DUE
     ) -> None:
-        """The picture is empty until all steps of `fill` are taken."""
+        """Creates a view that is incomplete until all steps of `fill` have run."""
         self.overview = overview
         self.reports = reports
         self.at = at
@@ -86,7 +87,10 @@ class Picture:
         self._bad_disks = {node for node, each in reports.items() if each.disk in ("full", "fault")}
 
     def fill(self, before: Picture | None) -> Iterator[None]:
-        """Also completes the nodes of the overview. before: the picture from which rates are measured."""
+        """Computes the view in steps, and fills in the nodes of the overview.
+
+        Rates are measured against the earlier view `before`.
+        """
         overview, reports = self.overview, self.reports
         if before is not None and not before.at < self.at < before.next_at + RECENT_S:
             before = None
@@ -111,12 +115,12 @@ class Picture:
         yield
 
     def refusing_limits(self, namespace: str) -> list[str]:
-        """The limits of a namespace by which operations were refused."""
+        """Returns the limits of a namespace that have caused refusals."""
         causes = (key[1] for key in self.rates.get(namespace, ()) if key[0] == "refusals")
         return [cause.removeprefix("limits.") for cause in causes if cause.startswith("limits.")]
 
     def replica_count(self, shard: Shard) -> int:
-        """Without those on nodes that have lost their data, which the map still names."""
+        """Counts a shard's replicas, except any that the map still lists on nodes that lost their data."""
         return sum(replica.node in self._members for replica in shard.replicas)
 
     def _shard_status(self, shard: Shard, found: list[Problem], before: Picture | None) -> pb.ShardStatus:
@@ -147,7 +151,11 @@ class Picture:
         return row
 
     def _add_rates(self, node: int, report: Report, before: Picture | None) -> None:
-        """Each node has its own period, so one that restarts or falls silent makes no leap in the sum."""
+        """Adds one node's rates to the totals.
+
+        Each node's rates use its own measuring period, so a node that restarts or falls silent causes no jump
+        in the sum.
+        """
         figures = report.answer.figures.namespaces
         totals = {name: sums_of(each.total) for name, each in figures.items()}
         self._totals[node] = report.at, totals
@@ -158,11 +166,11 @@ class Picture:
             else:
                 earlier, span_s = known.get(name, Sums()), report.at - then
             if now != earlier:
-                counted = now - earlier if earlier <= now else now  # or its counters have begun again
+                counted = now - earlier if earlier <= now else now  # the counters may have been reset
                 self.rates[name].update({key: n / max(span_s, SPAN_S_MIN) for key, n in counted.items()})
 
     def _complete_nodes(self, reports: Mapping[int, Report]) -> None:
-        """The replicas know more than the placement leader, whose answer may be old."""
+        """Fills in each node's details from the reports, since the placement leader's may be old."""
         leaders, replicas, sizes, uncounted = (Counter[int]() for _ in range(4))
         for shard in self.overview.shards:
             row = self.shards[shard.group]
@@ -186,7 +194,7 @@ class Picture:
 
 
 def _hot_keys(reports: Iterable[Report]) -> dict[str, list[placement.HotKey]]:
-    """By namespace. Any replica may serve reads of a key."""
+    """Returns each namespace's hottest keys, summed over all nodes since any replica may serve reads."""
     sums: dict[tuple[str, bytes], placement.HotKey] = {}
     for answer, _ in reports:
         for hot in answer.hot_keys:

@@ -19,13 +19,11 @@ from holdfast_node.status.gathering import Gatherer
 
 
 class ClusterService:
-    """See the module docstring."""
-
     def __init__(self, context: NodeContext, gatherer: Gatherer, store: Callable[[str, Call], Store]) -> None:
         self._context, self._gatherer, self._store = context, gatherer, store
 
     def methods(self, events: EventsService) -> list[Method]:
-        """What the ports serve."""
+        """Returns the gRPC methods of the Cluster service."""
         own: dict[str, Handler] = {"GetStatus": self._get_status, "ListJobs": self._list_jobs}
         return methods_of(pb, "Cluster", own | events.handlers())
 

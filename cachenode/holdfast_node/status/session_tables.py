@@ -11,7 +11,7 @@ from holdfast_node.shard.shard import Shard
 
 
 def session_table_problems(node: int, shards: Iterable[Shard]) -> dict[str, list[str]]:
-    """Texts by the kinds of holdfast/_shared/status/advice.py."""
+    """Returns findings about session tables, by the kinds in holdfast/_shared/status/advice.py."""
     refusing_all: list[Shard] = []
     refusing_keys: list[Shard] = []
     slowing: list[Shard] = []

@@ -1,4 +1,4 @@
-"""The handler of holdfast.v1.Tracing. The node that is asked asks the others."""
+"""The handler of holdfast.v1.Tracing. The node that receives a call queries the other nodes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class TracingService:
         self._forwarder = forwarder
 
     def methods(self) -> list[Method]:
-        """What the main port serves."""
+        """Returns the gRPC methods of the Tracing service."""
         return methods_of(pb, "Tracing", {"ListSlowOperations": self._list})
 
     async def _list(self, request: pb.ListSlowOperationsRequest, call: Call) -> Any:

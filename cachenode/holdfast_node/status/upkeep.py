@@ -29,7 +29,7 @@ from holdfast_node.status.checks import LIMIT_SHARE_MAX
 ACCESS_CHECK_MS: Final = 60_000
 CLOCK_AHEAD_MS_MAX: Final = 60_000
 _ESSENTIAL_POLICIES: Final = frozenset(("split-by-size", "replace", "drain"))
-"""The other policies only optimize, so an operator may well keep them paused for good."""
+"""The policies that raise a finding when paused. The others only optimize, and may stay paused for good."""
 
 
 def table_problems(overview: Overview, namespaces: Sequence[pb.Namespace]) -> Iterator[Problem]:
@@ -112,7 +112,10 @@ class AccessCheck:
 
 
 def _fullness_problems(table: AccessTable, now_ms: int) -> Iterator[Problem]:
-    """Expired tokens do not count, because they are removed when their room is needed."""
+    """Reports an access table that is nearly full.
+
+    Expired tokens do not count, because they are removed when their space is needed.
+    """
     if not _high_usage(table):
         return
     expired = {TOKEN + token.id: b"" for token in table.each(TOKEN) if 0 < token.expires_ms <= now_ms}

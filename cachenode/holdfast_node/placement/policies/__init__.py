@@ -1,1 +1,1 @@
-"""What the planner would do, one policy a file. Pure: a picture of the cluster in, proposals out."""
+"""The planner's policies, which are pure functions from a view of the cluster to proposals."""

@@ -12,7 +12,7 @@ their shares. So this ends too. A hot shard stays with its leader if it would ov
 Memory: moves replicas from nodes whose memory is nearly full to nodes that have plenty. No move is reversed:
 a node gives from NEARLY_FULL on, and no move for balance fills a node beyond ROOMY.
 
-Zones and hosts: node_choice.py.
+node_choice.py spreads replicas over zones and hosts.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from holdfast_node.placement.policies.projection import ROOMY, ProjectedCluster,
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S
 
 EXTREMES = 8
-"""Number of nodes considered at each end in the search for a move: a bound for large clusters."""
+"""How many of the fullest and of the emptiest nodes a move considers, to bound the search."""
 
 
 class Share(NamedTuple):
-    """The share of bytes that a node should hold. over: how much more it holds; negative: less."""
+    """The bytes that a node should hold (`share`), and its surplus or deficit (`over`)."""
 
     node: int
     share: float
@@ -74,7 +74,7 @@ def balance_bytes(cluster: ProjectedCluster) -> None:
 
 
 def skew_limit(cluster: ProjectedCluster) -> float:
-    """The relative difference from its share that a node may have before replicas move.
+    """Returns how far a node may differ from its share, as a fraction, before replicas move.
 
     It is half of the configured skew_percent, so that small changes of the statistics start no new moves.
     """
@@ -82,7 +82,7 @@ def skew_limit(cluster: ProjectedCluster) -> float:
 
 
 def byte_shares(cluster: ProjectedCluster) -> list[Share]:
-    """The share of each participant, and what it will hold when all plans are done."""
+    """Returns each participant's share, and its surplus once all plans are done."""
     participants = {node.id: node for node in cluster.participants() if node.weight}
     held = dict.fromkeys(participants, 0)
     for shard in cluster.shards.values():
@@ -94,7 +94,7 @@ def byte_shares(cluster: ProjectedCluster) -> list[Share]:
 
 
 def _reachable(cluster: ProjectedCluster, participants: Mapping[int, Node]) -> dict[int, float]:
-    """The bytes that each node should hold: by weight, first among zones, then inside each zone."""
+    """Returns the bytes that each node should hold, divided by weight among zones and then nodes."""
     zones: dict[str, list[Node]] = {}
     for node in participants.values():
         # A node without a zone counts as a zone of its own.
@@ -120,7 +120,7 @@ def _reachable(cluster: ProjectedCluster, participants: Mapping[int, Node]) -> d
 
 
 def shares(whole: float, claims: Sequence[tuple[int, float, float]]) -> list[float]:
-    """Divides `whole` by weight. claims: (weight, least, most) for each part."""
+    """Divides `whole` by weight among claims, each of which is (weight, minimum, maximum)."""
     if len(claims) == 1:
         return [min(max(whole, claims[0][1]), claims[0][2])]
     low, high = 0.0, whole + 1.0
@@ -136,7 +136,7 @@ def shares(whole: float, claims: Sequence[tuple[int, float, float]]) -> list[flo
 def _best_move(
     cluster: ProjectedCluster, balances: Sequence[Share], limit: float
 ) -> tuple[int, int, int] | None:
-    """(group, from, to) of the most useful move, between the most different pair of nodes that has one."""
+    """Returns the best move as (group, from, to), for the most uneven pair of nodes that has one."""
     by_skew = sorted(balances, key=lambda s: (s.skew, s.node))
     takers = [s for s in by_skew[:EXTREMES] if s.over < 0]
     donors = [s for s in reversed(by_skew[-EXTREMES:]) if s.over > 0]
@@ -151,11 +151,11 @@ def _best_move(
 
 
 def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: set[int]) -> int:
-    """The shard whose move from one node to the other helps most; 0: there is none.
+    """Returns the shard whose move from the donor to the taker helps most, or 0 if there is none.
 
-    Among about equally useful shards it prefers those with the fewest replicas on nodes below their share. So
-    such nodes get replicas of many shards, and leaderships can follow. Then it prefers those whose other
-    replicas are partners of the taker.
+    Among shards that help about equally, it prefers the ones with the fewest replicas on nodes below their
+    share. Such nodes then get replicas of many shards, and leaderships can follow. Next it prefers shards
+    whose other replicas are on partners of the taker.
     """
     if cluster.loads.node(taker.node).disk_full:
         return 0
@@ -189,7 +189,7 @@ def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, take
 
 
 def _stays_spread(cluster: ProjectedCluster, shard: ProjectedShard, swapped: Sequence[int]) -> bool:
-    """Whether the shard is spread at least as well on these nodes."""
+    """Returns whether the shard would be spread at least as well on these nodes."""
     is_no_worse = cluster.ties.crowding(swapped) <= cluster.ties.crowding(shard.replicas)
     return is_no_worse and cluster.hosts.allows(shard.replicas, swapped)
 
@@ -198,7 +198,7 @@ def _stays_spread(cluster: ProjectedCluster, shard: ProjectedShard, swapped: Seq
 
 
 TRANSFERS_MAX = 8
-"""Leadership transfers in one round."""
+"""The maximum number of leadership transfers in one round."""
 
 
 def balance_leaders(cluster: ProjectedCluster) -> None:
@@ -220,7 +220,7 @@ def balance_leaders(cluster: ProjectedCluster) -> None:
 
 
 def _leads(cluster: ProjectedCluster) -> tuple[dict[int, int], dict[int, float]]:
-    """How many shards each participant leads, and how many it should lead, apart from unfit ones."""
+    """Returns how many shards each participant leads and should lead, skipping nodes unfit to lead."""
     unfit = cluster.loads.with_broken_links() | {
         n for n, load in cluster.loads.nodes.items() if load.disk_full
     }
@@ -240,7 +240,7 @@ def _leads(cluster: ProjectedCluster) -> tuple[dict[int, int], dict[int, float]]
 def _transfer_path(
     cluster: ProjectedCluster, leads: Mapping[int, int], wanted: Mapping[int, float]
 ) -> list[tuple[int, int]]:
-    """The shortest chain of transfers from a node that leads too many shards to one that leads too few."""
+    """Finds the shortest chain of transfers from a node with too many leaders to one with too few."""
     over, allowed = _over(cluster, leads, wanted)
     edges: dict[int, list[tuple[int, int]]] = {node: [] for node in leads}
     served = _served(cluster)
@@ -264,7 +264,7 @@ def _transfer_path(
 
 
 def _served(cluster: ProjectedCluster) -> Counter[int]:
-    """The operations/s of the shards that each node reports to lead."""
+    """Returns, for each node, the operations/s of the shards that it reports leading."""
     served: Counter[int] = Counter()
     for load in cluster.loads.shards.values():
         served[load.leader] += load.ops_per_s
@@ -272,7 +272,7 @@ def _served(cluster: ProjectedCluster) -> Counter[int]:
 
 
 def _overloads(cluster: ProjectedCluster, served: Counter[int], shard: ProjectedShard, node: int) -> bool:
-    """Whether leading the shard would make the node busy, and busier than its leader is now.
+    """Returns whether leading the shard would make the node busy, and busier than the leader is now.
 
     Such a step would lower the rate, and take back what a split by load has gained.
     """
@@ -286,7 +286,7 @@ def _overloads(cluster: ProjectedCluster, served: Counter[int], shard: Projected
 def _over(
     cluster: ProjectedCluster, leads: Mapping[int, int], wanted: Mapping[int, float]
 ) -> tuple[dict[int, float], dict[int, float]]:
-    """For each node: how many shards it leads above its share, and the tolerated difference."""
+    """Returns, for each node, its surplus of leaderships and the surplus that is tolerated."""
     allowed = {n: max(1.0, share * cluster.planning.skew_percent / 100) for n, share in wanted.items()}
     return {n: leads[n] - wanted[n] for n in leads}, allowed
 
@@ -320,7 +320,7 @@ def _move_leading_replica(
 def _movable(
     cluster: ProjectedCluster, held: Mapping[int, Share], served: Counter[int], start: int, end: int
 ) -> int:
-    """The smallest shard that `start` leads and whose replica can move to `end`; 0: none."""
+    """Returns the smallest shard that `start` leads and could move to `end`, or 0 if there is none."""
     limit = skew_limit(cluster)
     if start not in held or end not in held or cluster.loads.node(end).disk_full:
         return 0
@@ -346,7 +346,10 @@ def _is_off(over: Mapping[int, float], allowed: Mapping[int, float], start: int,
 def _shortest(
     edges: Mapping[int, Sequence[tuple[int, int]]], start: int, ends: set[int]
 ) -> list[tuple[int, int]]:
-    """The transfers (group, to) from `start` to one of `ends`. Each shard is transferred at most once."""
+    """Finds the shortest chain of transfers (group, to) from `start` to one of `ends`.
+
+    Each shard is transferred at most once.
+    """
     came: dict[int, tuple[int, int]] = {}
     queue = deque([start])
     while queue:
@@ -368,7 +371,7 @@ def _shortest(
 # ---- memory --------------------------------------------------------------------------------------------
 
 NEARLY_FULL = 0.85
-"""Of a node's memory for keys."""
+"""The share of a node's key memory above which replicas are moved off the node."""
 
 assert ROOMY < NEARLY_FULL, "a node that has taken a replica must not give it away"
 
@@ -392,7 +395,10 @@ def relieve_memory(cluster: ProjectedCluster) -> None:
 
 
 def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[int]] | None:
-    """A shard and its new replicas. Shards below a hundredth of the node's keys are not worth a move."""
+    """Picks a shard to move off the donor, and returns it with its new replicas, or None.
+
+    A shard with less than 1% of the node's key memory is not worth a move.
+    """
     held = cluster.held()
     least = cluster.loads.node(donor).memory.keys_bytes // 100
     for shard in sorted(cluster.ordered(), key=lambda each: -each.memory_bytes):

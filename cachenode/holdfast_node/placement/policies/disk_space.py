@@ -1,4 +1,4 @@
-"""Whether the nodes of a shard have the disk space for its split, merge or move.
+"""Checks that a shard's nodes have the disk space for its split, merge or move.
 
 A node that stays stores the keys twice, until every target has its snapshots. A plan without that room would
 never end, and its namespace could not be deleted. The nodes that join are checked where they are chosen.
@@ -16,7 +16,10 @@ from holdfast_node.placement.policies.reported_loads import Loads
 
 
 def disk_problem(content: Content, loads: Loads, shape: Shape, proposed: Sequence[Shape] = ()) -> str:
-    """Why the plan must not start now; '': it may. proposed: those that will start before it."""
+    """Returns why a lack of disk space prevents the plan now, or '' if it may start.
+
+    `proposed` lists the plans that will start before this one.
+    """
     source, size = content.shards.get(shape.sources[0]), _size(loads, shape.sources)
     if source is None or not size:
         return ""
@@ -35,7 +38,7 @@ def disk_problem(content: Content, loads: Loads, shape: Shape, proposed: Sequenc
 
 
 def _stored_twice(content: Content, loads: Loads, proposed: Sequence[Shape], node: int) -> int:
-    """The bytes that other plans need on the node. After the seal, only the targets report a size."""
+    """Returns the bytes that other plans need on the node. After the Seal, only the targets report a size."""
     return sum(_size(loads, each.sources) for each in proposed if node in each.targets[0].replicas) + sum(
         max(_size(loads, (s.group for s in plan.sources)), _size(loads, (t.group for t in plan.targets)))
         for plan in content.plans.values()

@@ -24,22 +24,28 @@ from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUND
 from holdfast_node.placement.policies.split_and_merge import lacks_memory, no_room, size_limit, usable_cut
 
 SHARE_MIN = 0.25
-"""Of the operations that a node leads. The split of a shard with less has no effect that can be measured."""
+"""The minimum share of its leader's operations that a shard needs in order to be split.
+
+Splitting a shard with less has no measurable effect.
+"""
 CORE_PERCENT_MIN = 80
 """How much of a core a new leader must be able to get, with what it uses already."""
 SPLIT_REST_MS = 60_000
 """Pause after any split, until the statistics show its effect."""
 TRIAL_MS = 30_000
-"""From the end of a split's plan to its judgement."""
+"""The time from the end of a split's plan until its effect is judged."""
 TRIAL_MS_MAX = 10 * 60_000
-"""A split that could not be judged or undone by then is kept."""
+"""The time after which a split that could not be judged or undone is kept."""
 CHANGE_PERCENT = 10
-"""A smaller change of a rate or of a node's load counts as noise."""
+"""The smallest change in a rate or in a node's load that does not count as noise."""
 UNDONE_REST_MS = 10 * 60_000
 """Pause after an undone split. It doubles with each further one of the same keys within UNDONE_COUNTS_MS."""
 UNDONE_COUNTS_MS = 24 * 3_600_000
 UNDONE = "the split did not help"
-"""Starts the reason of a merge that undoes a split. Stored plans are recognised by it: do not reword it."""
+"""The prefix of the reason for a merge that undoes a split.
+
+Stored plans are recognised by this text, so do not reword it.
+"""
 
 _POLICY = PlannerRule.SPLIT_BY_LOAD
 
@@ -66,7 +72,7 @@ def _relieve(cluster: ProjectedCluster, node: int) -> None:
         return
     group, key = shard.row.group, usable_cut(cluster, shard, shard.load.middle_by_load)
     if shard.load.hot_key is not None:
-        why = f"most of the load of shard {group} is on one key"  # unnamed: monitors may not read keys
+        why = f"most of the load of shard {group} is on one key"  # monitors may not see the key itself
         cluster.explain_idle(_POLICY, f"{why}, so a split would not help")
         return
     if shard.ops_per_s < SHARE_MIN * sum(s.ops_per_s for s in led):
@@ -93,7 +99,7 @@ def _relieve(cluster: ProjectedCluster, node: int) -> None:
 
 
 def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
-    """Why the shard is not split now, whichever node could lead a half; '': nothing is in the way."""
+    """Returns why the shard cannot be split now regardless of the new leader, or '' if it can."""
     if undone := _undone_lately(cluster, shard.row):
         return undone
     if cluster.now_ms - shard.row.split_ms < SPLIT_REST_MS:
@@ -109,7 +115,10 @@ def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
 
 
 def _why_not_leader(cluster: ProjectedCluster, node: int) -> str:
-    """Why a node cannot take half of a leader's work; '': it can. Continues `node ID`."""
+    """Returns why a node cannot take half of a leader's work, or '' if it can.
+
+    The text continues a sentence that starts with `node ID`.
+    """
     if not _takes_work(cluster, node):
         return "is down, or takes no new work"
     busy = _busy(cluster, node)
@@ -137,7 +146,7 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
 
 
 def _undone_lately(cluster: ProjectedCluster, row: ShardRow) -> str:
-    """Explains the pause after a split of these keys was undone; '': there is none."""
+    """Explains the pause that follows an undone split of these keys, or returns '' if there is none."""
     undone = [plan for plan in _undone(cluster, UNDONE_COUNTS_MS) if _overlaps(plan, row)]
     if not undone:
         return ""
@@ -150,7 +159,7 @@ def _undone_lately(cluster: ProjectedCluster, row: ShardRow) -> str:
 
 
 def _undone(cluster: ProjectedCluster, within_ms: int) -> list[Plan]:
-    """The recent merges that undid a split."""
+    """Returns the recent merges that undid a split."""
     recent = (plan for plan in _plans(cluster) if cluster.now_ms - plan.created_ms < within_ms)
     return [plan for plan in recent if plan.kind is Kind.MERGE and plan.reason.startswith(UNDONE)]
 
@@ -180,7 +189,7 @@ def follow_trials(cluster: ProjectedCluster) -> None:
             cluster.explain_idle(_POLICY, f"plan {split.id} is splitting shard {trial.group}")
             cluster.trials.append(trial)
             continue
-        # Cancelled, or another plan has taken a half: the merge that undoes the split, for example.
+        # The split was cancelled, or another plan, such as the merge that undoes it, has taken a half.
         if any(group in by_source or group not in cluster.shards for group in halves):
             continue
         age_ms = cluster.now_ms - split.ended_ms
@@ -194,7 +203,7 @@ def follow_trials(cluster: ProjectedCluster) -> None:
 def _continues(
     cluster: ProjectedCluster, trial: Trial, left: ProjectedShard, right: ProjectedShard, age_ms: int
 ) -> bool:
-    """Takes the step of a trial that is due. False: the split stays."""
+    """Takes the next step of a trial, and returns False if the trial is over and the split stays."""
     halves = left.row.group, right.row.group
     both = f"shards {halves[0]} and {halves[1]}"
     rate = _rate(cluster, halves)
@@ -223,7 +232,10 @@ def _continues(
 
 
 def _has_helped(trial: Trial, rate: int, busy: int) -> bool:
-    """Whether the rate rose. Or whether the leaders have less to do, for clients that ask at a fixed rate."""
+    """Returns whether a split has raised the rate, or kept it while relieving the leaders.
+
+    The second case covers clients that send at a fixed rate.
+    """
     change = 100 * (rate - trial.ops_per_s) / max(trial.ops_per_s, 1)
     is_relieved = busy <= trial.busy_percent - CHANGE_PERCENT
     return change >= CHANGE_PERCENT or (change > -CHANGE_PERCENT and is_relieved)
@@ -242,17 +254,17 @@ def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: Proj
 
 
 def _plans(cluster: ProjectedCluster) -> Iterable[Plan]:
-    """The stored plans, the open ones last."""
+    """Returns all stored plans, with the open ones last."""
     return (*cluster.content.ended.values(), *cluster.content.plans.values())
 
 
 def _busy(cluster: ProjectedCluster, node: int) -> int:
-    """The median load of a node's loop in the recent rounds."""
+    """Returns the median load of a node's event loop over the recent rounds."""
     return median_low(loads.node(node).busy_percent for loads in cluster.recent)
 
 
 def _rate(cluster: ProjectedCluster, groups: tuple[int, ...]) -> int | None:
-    """The median operations/s of shards together; None: they were not reported in each of ROUNDS rounds."""
+    """Returns the shards' median total operations/s, or None without `ROUNDS` rounds of reports."""
     rates = [
         sum(loads.shards[group].ops_per_s for group in groups)
         for loads in cluster.recent

@@ -35,9 +35,9 @@ from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCl
 from holdfast_node.placement.policies.reported_loads import Loads
 
 PARTNER_SLACK = 1.05
-"""A partner is preferred while it holds at most this much of what the emptiest node holds."""
+"""The factor by which a partner may be fuller than the emptiest node and still be preferred."""
 REASONS_MAX = 5
-"""A refusal names at most this many nodes."""
+"""The maximum number of nodes that a refusal names."""
 
 
 def filled_up(
@@ -48,9 +48,10 @@ def filled_up(
     held: Mapping[int, int],
     before: Collection[int] = (),
 ) -> tuple[int, ...] | None:
-    """`stays` and the best of `takers`, `count` nodes in total; None: there are too few, or too few hosts.
+    """Extends `stays` to `count` nodes with the best of `takers`.
 
-    A node that is cordoned or down is chosen only if no other one fits. before: the shard's present nodes.
+    Returns None if there are too few nodes or hosts. A node that is cordoned or down is chosen only if no
+    other node fits. `before` lists the shard's current nodes.
     """
     ties = cluster.ties
     fullness = {node.id: held[node.id] / node.weight for node in takers}
@@ -74,17 +75,20 @@ def _unavailability(cluster: ProjectedCluster, node: int) -> tuple[bool, int, bo
 
 
 def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int) -> list[tuple[int, ...]]:
-    """The replicas of as many shards as there are nodes, each led by another one.
+    """Chooses the replicas for as many shards as there are nodes, each led by a different node.
 
-    The nodes form teams of `count`, whose members hold each other's shards and no others. Those that are left
-    over, and those whose team would be crowded, take the nodes with the fewest of these shards as partners.
+    The nodes form teams of `count`, whose members hold each other's shards and no others. A node that is left
+    over, or whose team would be crowded, takes the nodes with the fewest of these shards as its partners.
     """
     ties, free = cluster.ties, [node.id for node in takers]
     used = dict.fromkeys(free, 1)
     shards: list[tuple[int, ...]] = []
 
     def best(chosen: Sequence[int], nodes: Sequence[int]) -> int:
-        """From the fullest zone and machine first, or their nodes would be left over together."""
+        """Picks the next node for a shard.
+
+        The fullest zone and machine go first, because their nodes would otherwise be left over together.
+        """
         return min(
             cluster.hosts.with_room(chosen, nodes, count),
             key=lambda n: (
@@ -116,10 +120,10 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
 
 
 def replicas_wanted(namespace: Namespace, present: int, available: int) -> int:
-    """How many replicas a shard should have, given how many nodes could hold one.
+    """Returns how many replicas a shard should have, given how many nodes could hold one.
 
-    With too few nodes: an odd number, because one more replica would not survive more failures, but never
-    fewer than it has.
+    With too few nodes the result is odd, because one more replica would not survive more failures. It is
+    never less than the shard already has.
     """
     if available >= namespace.replicas:
         return namespace.replicas
@@ -128,14 +132,14 @@ def replicas_wanted(namespace: Namespace, present: int, available: int) -> int:
 
 
 def replicas_permitted(hosts: HostRule, namespace: Namespace, present: int, nodes: Collection[int]) -> int:
-    """As `replicas_wanted`, with those of the nodes that can be used without a majority on one host."""
+    """Returns `replicas_wanted`, counting only nodes that can be used without a majority on one host."""
     return replicas_wanted(namespace, present, hosts.capacity(nodes, namespace.replicas))
 
 
 def shortage_notes(
     content: Content, loads: Loads, now_ms: int, namespace: Namespace, new_shards: Sequence[Part] = ()
 ) -> list[str]:
-    """For the operator who sets a number of replicas that the nodes would allow now, but not their hosts."""
+    """Returns a warning if there are enough nodes for the namespace's replicas, but too few hosts."""
     cluster = ProjectedCluster(content, loads, now_ms)
     takers = [node.id for node in cluster.with_disk_space()]
     rows = new_shards or content.row(namespace.name)
@@ -208,16 +212,17 @@ def new_namespace(
     shards: int | None = 1,
     cuts: Sequence[bytes] = (),
 ) -> CreateNamespace | Refusal:
-    """The command that creates a namespace. Without `cuts`, a hashed one is divided evenly.
+    """Builds the command that creates a namespace, and chooses the nodes of its shards.
 
-    shards: None: one for each node that can take replicas now.
+    Without `cuts`, a hashed namespace is divided evenly. If `shards` is None, there is one shard for each
+    node that can take replicas now.
     """
     cluster = ProjectedCluster(content, loads, now_ms)
     count = _initial_replicas(cluster, namespace)
     takers = _initial_takers(cluster, count)
     is_even = shards is None or (namespace.hashed and not cuts and len({node.weight for node in takers}) == 1)
     shards = max(1, len(takers)) if shards is None else shards
-    # First, because the work below grows with the number.
+    # This check comes first, because the work below grows with the number of shards.
     if problem := shard_count_problem(content, max(shards, len(cuts) + 1)):
         return problem
     if namespace.hashed and not cuts:
@@ -303,7 +308,10 @@ def spread(cluster: ProjectedCluster) -> None:
 
 
 def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int) -> str:
-    """Why the hosts keep a shard as it is; '': they do not. available: the nodes that could hold it."""
+    """Returns why the host rule keeps a shard as it is, or '' if it does not.
+
+    `available` is the number of nodes that could hold the shard.
+    """
     present = shard.replicas
     if cluster.hosts.excess(present):
         return f"{cluster.hosts.majority_text(present)}, and no other host can take one now"
@@ -321,9 +329,9 @@ def _better(
     held: Mapping[int, int],
     places: Sequence[int],
 ) -> _Change | None:
-    """The next step towards `count` replicas that are well spread; None: there is none.
+    """Returns the next step towards `count` well-spread replicas, or None if there is none.
 
-    places: how many zones, machines and hosts there are.
+    `places` gives the numbers of zones, machines and hosts.
     """
     present = shard.replicas
     if count != len(present) and (resized := _resized(cluster, shard, count, held)):
@@ -340,14 +348,14 @@ def _better(
 
 
 def _crowding(cluster: ProjectedCluster, replicas: Collection[int]) -> tuple[int, ...]:
-    """Less is better. A majority on one host is worse than any sharing of zones."""
+    """Scores how badly replicas are spread. A majority on one host is worse than any shared zone."""
     return cluster.hosts.excess(replicas), *cluster.ties.crowding(replicas)
 
 
 def _resized(
     cluster: ProjectedCluster, shard: ProjectedShard, count: int, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """All missing replicas at once, or one surplus replica fewer."""
+    """Returns the replicas after adding all missing ones or dropping one surplus one, or None."""
     present = shard.replicas
     if count > len(present):
         if shard.row.is_placement and not all(map(cluster.is_up, present)):
@@ -362,7 +370,7 @@ def _resized(
 def _refilled(
     cluster: ProjectedCluster, shard: ProjectedShard, count: int, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """`count` nodes, with as many of the present ones as their hosts may keep."""
+    """Chooses `count` nodes, keeping as many of the current ones as the host rule allows."""
     by_value = sorted(shard.replicas, key=lambda node: (node != shard.leader, not cluster.is_up(node)))
     kept = cluster.hosts.trimmed(by_value, count)
     stays = [node for node in shard.replicas if node in kept]
@@ -372,7 +380,7 @@ def _refilled(
 def _swapped(
     cluster: ProjectedCluster, shard: ProjectedShard, takers: Iterable[Node], held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """The replicas after the best move of a single one; None: no such move spreads them better."""
+    """Returns the replicas after the best single move, or None if no move spreads them better."""
     present = shard.replicas
     swaps = {
         (taker.id, old): tuple(taker.id if node == old else node for node in present)
@@ -394,7 +402,7 @@ def _swapped(
 def _reduced(
     cluster: ProjectedCluster, shard: ProjectedShard, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """Fewer replicas, if the other hosts have too few nodes to end a majority.
+    """Returns a smaller set of replicas if the other hosts have too few nodes to end a majority.
 
     Three replicas on three hosts survive the loss of any host, and five with three on one host do not. Nodes
     that are only down, cordoned or full never cause this.
@@ -416,7 +424,7 @@ def _count_why(shard: ProjectedShard, count: int) -> str:
 
 
 def _pairs_min(things: int, places: int) -> int:
-    """The pairs in one place if the things are distributed evenly."""
+    """Returns how many pairs share a place when the things are distributed evenly."""
     if not places:
         return 0
     each, more = divmod(things, places)

@@ -1,9 +1,12 @@
-"""Runs the policies: what they would do now, and why they do not do more.
+"""Runs the policies, and reports what they would do now and why they do no more.
 
-Pure: the replicated state, the reports and the memory of the last round in, proposals out. The controller
-runs it again after each round, because every proposal changes what the policies see. The order of the
-policies is their precedence: lost replicas first, then draining nodes, then splits and merges, then balance.
-Shapes that operators request: admin_plans.py. Whether a shape can become a plan: plans.shape_problem.
+The planner is a pure function from the replicated state, the reports and the last round's memory to
+proposals. The controller runs it again after each round, because every proposal changes what the policies
+see. The policies run in order of precedence: lost replicas, draining nodes, splits and merges, and then
+balance.
+
+admin_plans.py handles operators' requests, and `plans.shape_problem` decides whether a shape can become a
+plan.
 """
 
 from __future__ import annotations
@@ -36,10 +39,11 @@ class PlanningRound(NamedTuple):
     """The result of one run of all policies.
 
     Attributes:
-        proposals: in the order in which to carry them out. They do not conflict.
-        idle: why no more is done, one line each for the operator, starting with the policy.
-        cancels: (plan, why) of open plans that wait for a lost node, or would give a host the majority.
-        memory: for the next round, if the proposals are carried out.
+        proposals: The proposals, in the order in which to carry them out. They do not conflict.
+        idle: Lines for the operator that say why no more is done, each starting with the policy's name.
+        cancels: (plan, reason) for each open plan that waits for a lost node or would give a host the
+            majority.
+        memory: The input for the next round, if the proposals are carried out.
     """
 
     proposals: tuple[Proposal, ...]
@@ -58,7 +62,10 @@ def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEM
 def propose_in_steps(
     content: Content, loads: Loads, now_ms: int, memory: Memory
 ) -> Iterator[PlanningRound | None]:
-    """As `propose`. The last item is the result, the others are None. `content` must not change meanwhile."""
+    """Runs the policies in steps, yielding None between the steps and the result last.
+
+    `content` must not change in the meantime.
+    """
     cluster = ProjectedCluster(content, loads, now_ms, memory)
     paused = content.planning.paused
     for policy, parts in _POLICIES:

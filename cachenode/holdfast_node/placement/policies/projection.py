@@ -1,7 +1,7 @@
-"""The cluster as it will be when all open plans and all proposals of this round are done. The policies work
-on it.
+"""The cluster as it will be once all open plans and this round's proposals are done.
 
-It exists for one round. Each policy records its proposals here, so the next policy sees their effect.
+A projection lasts one round. Each policy records its proposals in it, so the next policy sees their effect.
+
 Invariants:
 - No two proposals of a round change one shard, and none changes a shard of an open plan.
 - Open plans and proposals together stay within plans_max. A plan for the placement group does not count,
@@ -11,7 +11,8 @@ Invariants:
 - Plans that wait for a node that is down leave one plan free. That node's replicas may have to wait for a new
   host, and could not move to it otherwise.
 - No move gives a host the majority of a shard. The policies choose by that rule, and `move` checks it.
-What is a useful change: the policies' modules.
+
+The policies' own modules decide which changes are useful.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, L
 from holdfast_node.placement.policies.ties import Ties
 
 SHARD_BYTES = 64 * 1024
-"""Added to the bytes of each shard, so that empty shards are distributed too."""
+"""A fixed size added to each shard, so that empty shards are distributed too."""
 ROOMY = 0.7
-"""Of a node's memory for keys. A move that is not necessary does not fill a node beyond it."""
+"""The share of a node's key memory that an optional move may fill."""
 
 
 class Proposal(NamedTuple):
@@ -50,12 +51,13 @@ class ProjectedShard(NamedTuple):
     """A shard or the placement group, as it will be.
 
     Attributes:
-        row: from the current map.
-        replicas: future ones.
-        load: None: its leader has sent no report yet.
-        leader: the future one; 0: unknown.
-        is_taken: an open plan or a proposal changes it.
-        is_settling: the plan that created it is in RETIRE. It may only be moved away from lost nodes.
+        row: The shard as it is in the current map.
+        replicas: The future replicas.
+        load: The reported load, or None if the leader has not reported yet.
+        leader: The future leader, or 0 if unknown.
+        is_taken: Whether an open plan or a proposal changes the shard.
+        is_settling: Whether the plan that created the shard is still in RETIRE. Such a shard may only be
+            moved away from lost nodes.
     """
 
     row: ShardRow
@@ -67,7 +69,7 @@ class ProjectedShard(NamedTuple):
 
     @property
     def name(self) -> str:
-        """For messages."""
+        """The shard's name for use in messages."""
         return "the placement group" if self.row.is_placement else f"shard {self.row.group}"
 
     @property
@@ -76,7 +78,7 @@ class ProjectedShard(NamedTuple):
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that each of its replicas takes."""
+        """The estimated memory use of each of the shard's replicas."""
         if self.load is None:
             return 0
         keys = self.load.keys + sum(queue.keys + queue.refused for queue in self.load.queues)
@@ -88,26 +90,26 @@ class ProjectedShard(NamedTuple):
 
     @property
     def may_be_planned(self) -> bool:
-        """Whether a plan for it could start and finish."""
+        """Whether a plan for the shard could start and finish."""
         return not self.is_taken and not self.is_settling and self.is_served
 
     @property
     def is_served(self) -> bool:
-        """Whether it has a leader with a majority."""
+        """Whether the shard has a leader with a majority."""
         return self.load is not None and self.load.has_quorum and self.leader != 0
 
 
 class ProjectedCluster:
-    """See the module docstring.
+    """The future cluster that the policies read and add their proposals to during one round.
 
     Attributes:
-        proposals: of the policies so far.
-        idle: why policies do nothing more, for the operator.
-        shards: by group.
-        hosts: the rule that every choice of replicas obeys.
-        placement: the placement group. It has replicas, but neither keys nor load.
-        recent: the loads of the last rounds, with this one.
-        earlier_trials, trials: those that the last round left, and those that this one leaves.
+        proposals: What the policies have proposed so far.
+        idle: Why the policies do no more, as text for the operator.
+        shards: The projected shards, by group.
+        hosts: The rule that every choice of replicas obeys.
+        placement: The placement group, which has replicas but neither keys nor load.
+        recent: The loads of the last rounds, including this one.
+        earlier_trials, trials: The trials inherited from the last round, and the trials passed to the next.
     """
 
     def __init__(self, content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> None:
@@ -123,7 +125,7 @@ class ProjectedCluster:
         self.idle: list[str] = []
         self.slots = content.planning.plans_max - len(content.plans)
         self.incoming: dict[int, list[int]] = {}
-        self._coming_memory: Counter[int] = Counter()  # of the incoming copies, by node
+        self._coming_memory: Counter[int] = Counter()  # the memory of incoming copies, by node
         self.shards: dict[int, ProjectedShard] = {}
         taken = {source.group for plan in content.plans.values() for source in plan.sources}
         settling = {target.group for plan in content.plans.values() for target in plan.targets}
@@ -198,7 +200,10 @@ class ProjectedCluster:
     def _propose(
         self, policy: PlannerRule, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
     ) -> bool:
-        """False: it must wait, as for disk space. No other policy tries these shards in this round."""
+        """Records a proposal, or returns False if it must wait, for example for disk space.
+
+        Either way, no other policy tries these shards in this round.
+        """
         is_placement = sources == (self.content.placement.group,)
         assert self.slots > 0 or is_placement, "policies check is_full first"
         for group in sources:
@@ -218,7 +223,7 @@ class ProjectedCluster:
         return True
 
     def _blocks_replacements(self, parts: tuple[Part, ...], earlier: list[Shape]) -> bool:
-        """Whether with this plan, all of several that may be open would wait for nodes that are down."""
+        """Returns whether this plan would leave every plan slot waiting for nodes that are down."""
         if not self.awaits_node(parts[0].replicas):
             return False
         others = [each.targets[0].replicas for each in self.content.plans.values()]
@@ -230,7 +235,7 @@ class ProjectedCluster:
         self.idle.append(f"{policy.name.lower()}: {why}")
 
     def is_full(self, policy: PlannerRule, shard: ProjectedShard | None = None) -> bool:
-        """Whether the limit of plans allows no other one, for `shard`. Explains it if so."""
+        """Returns whether the plan limit rules out another plan for `shard`, and records why if so."""
         if self.slots > 0 or (shard is not None and shard.row.is_placement):
             return False
         why = f"{self.planning.plans_max} plans are open or proposed, which is the limit"
@@ -245,22 +250,25 @@ class ProjectedCluster:
 
     @cached_property
     def ties(self) -> Ties:
-        """Between the nodes, by the shards as they are when it is first needed."""
+        """The topology of the nodes, computed from the shards as they are at first use."""
         return Ties(self.content.nodes, self.loads, (shard.replicas for shard in self.shards.values()))
 
     def is_up(self, node: int) -> bool:
         return self.loads.node(node).is_up
 
     def awaits_node(self, replicas: Iterable[int]) -> bool:
-        """Whether a plan for these nodes could stay open for long: one is down, and may stay in place."""
+        """Returns whether a plan for these nodes could stay open for long.
+
+        That happens if one of them is down, and the host rule may prevent its replacement.
+        """
         return self.hosts.applies and any(self.loads.node(node).down_ms for node in replicas)
 
     def unknown(self) -> list[int]:
-        """The members whose state is unknown."""
+        """Returns the members that are not yet known to be up or down."""
         return [node for node in sorted(self.content.members()) if self.loads.node(node).down_ms is None]
 
     def participants(self) -> list[Node]:
-        """The nodes that should hold a share of the data."""
+        """Returns the nodes that should hold a share of the data."""
         return [
             node
             for _, node in sorted(self.content.members().items())
@@ -268,18 +276,18 @@ class ProjectedCluster:
         ]
 
     def with_disk_space(self) -> list[Node]:
-        """The participants that can take an empty replica."""
+        """Returns the participants that can take an empty replica."""
         return [node for node in self.participants() if not self.loads.node(node.id).disk_full]
 
     def takers(self, shard: ProjectedShard) -> list[Node]:
-        """The nodes that can copy the shard now. The placement group, which is small, never waits."""
+        """Returns the nodes that can copy the shard now. The placement group is small, so it never waits."""
         able = self.with_disk_space()
         if shard.row.is_placement:
             return able
         return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]
 
     def fits(self, node: int, shard: ProjectedShard) -> bool:
-        """Whether the node has memory and disk for a replica of the shard, if its caches make room."""
+        """Returns whether the node has the memory and disk for a replica, assuming that its caches evict."""
         memory = self.loads.node(node).memory
         if memory.disk is not None and not memory.disk.takes(shard.size, sum(self.incoming.get(node, ()))):
             return False
@@ -287,18 +295,18 @@ class ProjectedCluster:
         return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max
 
     def stays_roomy(self, node: int, shard: ProjectedShard) -> bool:
-        """Whether the node has memory for a replica of the shard, and plenty besides."""
+        """Returns whether the node would still have plenty of memory with a replica of the shard."""
         memory = self.loads.node(node).memory
         wanted = memory.keys_bytes + self._coming_memory[node] + shard.memory_bytes
         return not memory.limit_bytes or wanted <= ROOMY * memory.keys_bytes_max
 
     def may_take(self, node: int, size: int) -> bool:
-        """Whether the node can copy `size` more bytes now."""
+        """Returns whether the node can copy `size` more bytes now."""
         coming = self.incoming.get(node, ())
         return not coming or sum(coming) + size <= self.planning.copy_bytes_per_s
 
     def held(self) -> dict[int, int]:
-        """The future bytes on each node."""
+        """Returns the bytes that each node will hold."""
         held = dict.fromkeys(self.content.nodes, 0)
         for shard in self.shards.values():
             for node in shard.replicas:
@@ -306,18 +314,18 @@ class ProjectedCluster:
         return held
 
     def everything(self) -> Iterator[ProjectedShard]:
-        """The placement group first, because all other plans depend on it; then the shards by group."""
+        """Yields the placement group, on which all other plans depend, and then the shards by group."""
         yield self.placement
         yield from self.ordered()
 
     def ordered(self) -> Iterator[ProjectedShard]:
-        """The shards by group. Proposals may be added during the iteration."""
+        """Yields the shards by group. Proposals may be added during the iteration."""
         for group in sorted(self.shards):
             yield self.shards[group]
 
 
 def _led_by(leader: int, replicas: tuple[int, ...]) -> tuple[int, ...]:
-    """The replicas, with the leader first if it is one of them."""
+    """Reorders the replicas to put the leader first, if it is one of them."""
     if leader not in replicas:
         return replicas
     return (leader, *(node for node in replicas if node != leader))

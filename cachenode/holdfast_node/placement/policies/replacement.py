@@ -4,7 +4,7 @@ A replica waits where it is, also on a lost node, while any other place would gi
 
 A node is lost if its data directory is gone, or if it is down for longer than `replace_after_ms` and not
 cordoned. A node whose state is unknown does not count as lost: a new placement leader waits for reports
-first. Whether a node is down: reported_loads.py.
+first. reported_loads.py defines when a node is down.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from holdfast_node.placement.policies.reported_loads import Loads
 
 
 def lost_nodes(cluster: ProjectedCluster) -> dict[int, str]:
-    """The lost nodes, and why they are lost."""
+    """Returns the lost nodes, each with the reason why it counts as lost."""
     found = {}
     for node in cluster.content.nodes.values():
         down_ms = cluster.loads.node(node.id).down_ms
@@ -105,7 +105,7 @@ def _successors(
     takers: list[Node],
     held: Mapping[int, int],
 ) -> tuple[int, ...] | None:
-    """The nodes of the shard without those that are leaving; None: the takers do not suffice."""
+    """Returns the shard's nodes with the leaving ones replaced, or None if there are too few takers."""
     present = shard.replicas
     stays = [node for node in present if node not in leaving]
     able = [node for node in takers if node.id not in leaving]
@@ -117,7 +117,7 @@ def _successors(
 
 
 def _are_enough(takers: list[Node], shard: ProjectedShard, leaving: Collection[int]) -> bool:
-    """Whether the takers could replace the leaving nodes if each had a host of its own."""
+    """Returns whether the takers could replace the leaving nodes if each had its own host."""
     free = [node for node in takers if node.id not in shard.replicas]
     return len(free) >= sum(node in leaving for node in shard.replicas)
 
@@ -125,7 +125,7 @@ def _are_enough(takers: list[Node], shard: ProjectedShard, leaving: Collection[i
 def _obstacle(
     cluster: ProjectedCluster, shard: ProjectedShard, leaving: Collection[int], held: Mapping[int, int]
 ) -> str:
-    """Why the shard has no successors."""
+    """Explains why no node can take over the shard's leaving replicas."""
     if not _are_enough(cluster.takers(shard), shard, leaving):
         return "the others are full, busy with copies, or have one already"
     if _successors(cluster, shard, leaving, cluster.participants(), held):
@@ -134,7 +134,7 @@ def _obstacle(
 
 
 def drain_notes(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
-    """For the operator who drains a node: what that means for the hosts."""
+    """Returns warnings about how draining a node affects the spread over hosts."""
     drained = Content()
     content.copy_into(drained)
     drained.nodes[node] = content.nodes[node]._replace(draining=True)
@@ -158,7 +158,7 @@ def drain_notes(content: Content, loads: Loads, now_ms: int, node: int) -> list[
 
 
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:
-    """(plan, why) of open plans that wait for a lost node, or that would give a host the majority.
+    """Yields (plan, reason) for open plans that wait for a lost node or give a host the majority.
 
     The latter began before a third host joined or its drain was ended, or under a leader of an older release.
     """

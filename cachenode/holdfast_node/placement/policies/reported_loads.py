@@ -1,6 +1,6 @@
-"""The load of nodes and shards, from their latest reports, and what the planner remembers of it.
+"""The reported load of nodes and shards, and what the planner remembers of it.
 
-Never replicated.
+None of this is replicated.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ Key = bytes
 DOWN_AFTER = 2.0
 """Seconds without a report after which a node counts as down: four missed reports. See Node.heard_ms_ago."""
 HOT_OPS_PER_S = 500
-"""A shard with fewer operations/s is not the reason why its node is busy."""
+"""The rate below which a shard is not considered the reason why its node is busy."""
 ROUNDS = 10
-"""Rounds of the planner whose loads it remembers. A round takes a second or more."""
+"""The number of rounds whose loads the planner remembers. A round takes at least a second."""
 
 
 class NodeLoad(NamedTuple):
-    """A node, from its latest report.
+    """A node's load, from its latest report.
 
     Attributes:
-        heard_ms_ago: age of that report.
-        down_ms: how long it has been down, by its missing reports; 0: it is up; None: unknown, because the
-            placement leader has not waited long enough yet.
-        busy_percent: load of its event loop.
-        bytes: of its replicas.
-        disk_full: its disk is full, or slow or unusable. It gets no replicas and no leaderships.
-        spare_cpu_percent: how much more of a core it could get; None: it does not report that.
-        memory: its limit is 0 if it does not report that.
-        machine: equal for the nodes under one running kernel; '': unknown.
-        reached_nodes: how many nodes it reaches, with itself; 0: unknown.
+        heard_ms_ago: The age of the report.
+        down_ms: How long the node has been down, judging by its missing reports. It is 0 if the node is up,
+            and None if the placement leader has not waited long enough to know.
+        busy_percent: The load of the node's event loop.
+        bytes: The total size of the node's replicas.
+        disk_full: Whether the disk is full, slow or unusable. Such a node gets no replicas or leaderships.
+        spare_cpu_percent: How much more of a core the node could get, or None if it does not report that.
+        memory: The memory report, whose limit is 0 if the node sends none.
+        machine: An id shared by all nodes on one running kernel, or '' if unknown.
+        reached_nodes: How many nodes this one reaches, including itself, or 0 if unknown.
     """
 
     heard_ms_ago: int = 0
@@ -53,22 +53,22 @@ class NodeLoad(NamedTuple):
 
     @property
     def is_outdated(self) -> bool:
-        """Whether its statistics show nothing about the present. A new leader knows that before `is_up`."""
+        """Whether the report is too old to describe the present. A new leader knows this before `is_up`."""
         return self.heard_ms_ago > 1000 * DOWN_AFTER
 
 
 class ShardLoad(NamedTuple):
-    """A shard, from the latest report of its leader.
+    """A shard's load, from the latest report of its leader.
 
     Attributes:
-        leader: node id; 0: unknown.
-        bytes: counted as len(key) + len(value) + 64, on each of its replicas.
-        middle, middle_by_load: cuts that divide it into halves by bytes and by load, aligned to units; b'':
-            there is none.
-        hot_key: a key with most of the load, in the form that clients use; None: there is none.
-        has_quorum: whether a majority has confirmed its leader.
-        queues: one for each consumer.
-        memory_bytes: what a node must have for its keys and queues; 0: unknown.
+        leader: The leader's node id, or 0 if unknown.
+        bytes: The size of each replica, counting a key as len(key) + len(value) + 64.
+        middle, middle_by_load: The cuts that halve the shard by bytes and by load, aligned to units, or b''
+            if there is no such cut.
+        hot_key: The key that takes most of the load, in the form that clients use, or None.
+        has_quorum: Whether a majority has confirmed the leader.
+        queues: The stats of each consumer's queue.
+        memory_bytes: The memory that a node needs for the keys and queues, or 0 if unknown.
     """
 
     leader: int = 0
@@ -94,22 +94,28 @@ class Loads(NamedTuple):
     shards: Mapping[int, ShardLoad] = {}
 
     def node(self, node: int) -> NodeLoad:
-        """The load of a node; its state is unknown if it never reported."""
+        """Returns a node's load, in which `down_ms` is None if the node has never reported."""
         return self.nodes.get(node, _UNREPORTED)
 
     def current_shards(self) -> dict[int, ShardLoad]:
-        """Those of `shards` whose leader still reports. The planner also goes by the last of a dead one."""
+        """Returns the loads of the shards whose leader is still reporting.
+
+        The planner, in contrast, also uses the last report of a dead leader.
+        """
         heard = {number for number, node in self.nodes.items() if not node.is_outdated}
         return {group: load for group, load in self.shards.items() if load.leader in heard}
 
     def with_broken_links(self) -> set[int]:
-        """The nodes that reach fewer nodes than another one does. They would hand a leadership back."""
+        """Returns the nodes that reach fewer nodes than another does, and so would hand a leadership back."""
         reached = {number: node.reached_nodes for number, node in self.nodes.items() if not node.is_outdated}
         most = max(reached.values(), default=0)
         return {number for number, count in reached.items() if 0 < count < most}
 
     def lacks_majority(self, replicas: Sequence[int]) -> bool:
-        """Whether too many of these nodes are down. The last report of a dead leader cannot show that."""
+        """Returns whether at least half of these nodes are down.
+
+        A dead leader's last report cannot show that.
+        """
         return 2 * sum(bool(self.node(node).down_ms) for node in replicas) >= len(replicas)
 
 
@@ -120,9 +126,9 @@ class Trial(NamedTuple):
     """A split by load whose effect is not known yet.
 
     Attributes:
-        group, why: the source and the reason of its plan.
-        leader, new_leader: of the source, and of the right half.
-        ops_per_s, busy_percent: of the source and its leader before the split.
+        group, why: The source of the split, and the reason in its plan.
+        leader, new_leader: The leader of the source, and the leader of the right half.
+        ops_per_s, busy_percent: The source's rate and its leader's load before the split.
     """
 
     group: int

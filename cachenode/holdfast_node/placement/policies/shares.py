@@ -1,6 +1,6 @@
-"""Divides a limit of a namespace among those that enforce it: shards or nodes.
+"""Divides a namespace's limit among the shards or nodes that enforce it.
 
-Pure. Source: max-min fairness, Bertsekas and Gallager, "Data Networks" (1992), 6.5.2.
+The functions are pure. Source: max-min fairness, Bertsekas and Gallager, "Data Networks" (1992), 6.5.2.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from holdfast_node.placement.node_messages import RateSlice, RateSlices, Usage
 
 K = TypeVar("K")
 PARTS: Final = 1000
-"""Of an operation or byte, so that several nodes can share a limit of 1."""
+"""The parts into which an operation or byte is divided, so that several nodes can share a limit of 1."""
 
 
 def divide(limit: int, demands: Mapping[K, int]) -> dict[K, int]:
-    """Shares that add up to exactly `limit`, if there is any demand, even one of 0.
+    """Divides `limit` into shares that add up to it exactly, unless `demands` is empty.
 
     If the limit covers all demands, each gets its demand and an equal part of the rest. Otherwise the small
     demands are met, and the large ones get equal shares. A share may be 0.
@@ -36,9 +36,9 @@ def divide(limit: int, demands: Mapping[K, int]) -> dict[K, int]:
 def slices_for(
     node: int, usages: Mapping[int, Sequence[Usage]], limits_of: Callable[[str], Limits]
 ) -> RateSlices:
-    """A node's slices of the limits on rates. usages: of the nodes that are up, including this one.
+    """Computes a node's slices of the rate limits from the usage of all live nodes, including its own.
 
-    It keeps nothing, so a new placement leader answers as the old one did.
+    The function keeps no state, so a new placement leader answers as the old one did.
     """
     by_namespace: dict[str, dict[int, Usage]] = {}
     for number in sorted(usages):

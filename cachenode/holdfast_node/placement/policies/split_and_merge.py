@@ -3,7 +3,8 @@
 - Neighbours on different nodes are merged in two steps: first the smaller one moves to the nodes of the
   other.
 - No merge within ten minutes of a split, and none across a cut that an operator requested.
-No policy splits inside a unit. Splits of busy shards: load_splits.py.
+
+No policy splits inside a unit. Busy shards are split in load_splits.py.
 """
 
 from __future__ import annotations
@@ -18,11 +19,17 @@ from holdfast_node.placement.cluster import PlannerRule, ids
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 
 SHARDS_IN_MEMORY = 8
-"""A shard that never evicts is split at this part of a node's memory, so that it can still move."""
+"""The divisor of a node's memory that gives the largest size of a non-evicting shard.
+
+A larger shard is split, so that it can still be moved.
+"""
 MERGE_FULLNESS = 0.125
-"""A merged queue has the bound of one. Fuller queues would come near it."""
+"""The queue fullness from which shards are not merged.
+
+A merged queue has the limit of a single queue, and fuller queues would come close to it.
+"""
 RESERVE_SHARE = 0.2
-"""Of a node's memory: what splits may use besides its memory for keys."""
+"""The share of a node's memory that splits may use in addition to its free key memory."""
 
 
 def split_by_size(cluster: ProjectedCluster) -> None:
@@ -59,7 +66,7 @@ def split_by_size(cluster: ProjectedCluster) -> None:
 
 
 def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
-    """The size above which a shard is split.
+    """Returns the size above which a shard is split.
 
     A shard that never evicts is split before its budget is full and it refuses writes. One that evicts is
     limited by its budget on purpose. Under a limit on the bytes of the namespace a split gains no room.
@@ -74,14 +81,14 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
 
 
 def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]:
-    """The logical size of a shard that suits each of its nodes, if that is known."""
+    """Returns the logical shard size that suits each of the shard's nodes whose memory is known."""
     limits = (cluster.loads.node(node).memory.limit_bytes for node in shard.replicas)
     compression = max(1, shard.load.bytes // max(1, shard.memory_bytes)) if shard.load else 1
     return [compression * (limit // SHARDS_IN_MEMORY) for limit in limits if limit]
 
 
 def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: ProjectedShard) -> bool:
-    """Whether a node of the shard has no memory for its split. Explains it if so.
+    """Returns whether a node lacks the memory to split the shard, and records why if so.
 
     Until a source is removed it keeps the values that its targets replace, and a restart loads both.
     """
@@ -99,7 +106,7 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
 
 
 def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
-    """The nearest valid cut to the key; empty: the shard has none."""
+    """Returns the valid cut nearest to the key, or b"" if the shard has none."""
     row = shard.row
     if not key:
         return b""
@@ -108,7 +115,7 @@ def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> 
 
 
 def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
-    """The node that should lead the right part: the one that leads the fewest shards."""
+    """Picks the node that leads the fewest shards, to lead the right part of a split."""
     leads = dict.fromkeys(shard.replicas, 0)
     for other in cluster.shards.values():
         if other.leader in leads:
@@ -118,7 +125,7 @@ def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
 
 
 def no_room(cluster: ProjectedCluster, policy: PlannerRule) -> bool:
-    """Whether the limit of shards allows no other split. Explains it if so."""
+    """Returns whether the shard limit rules out another split, and records why if so."""
     proposed = sum(proposal.shape is not None for proposal in cluster.proposals)
     if len(cluster.shards) + len(cluster.content.plans) + proposed < SHARDS_MAX:
         return False
@@ -131,7 +138,7 @@ def no_room(cluster: ProjectedCluster, policy: PlannerRule) -> bool:
 
 MERGE_REST_MS = 10 * 60 * 1000
 COLD_OPS_PER_S = 50
-"""Limit for both neighbours together. Above it, the pause of a merge costs more than the merge saves."""
+"""The highest combined rate at which neighbours are merged. Above it, the pause costs more than it saves."""
 
 
 def merge(cluster: ProjectedCluster) -> None:
@@ -204,7 +211,7 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
 def _mover_and_stayer(
     cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard
 ) -> tuple[ProjectedShard, ProjectedShard] | None:
-    """(moves, stays): prefers to move the smaller one, if the nodes of the other can take it."""
+    """Returns which shard moves and which stays, or None. The smaller one moves if it can."""
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
         takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
         has_room = set(stayer.replicas) - set(mover.replicas) <= takers

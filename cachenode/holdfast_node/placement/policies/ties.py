@@ -1,4 +1,4 @@
-"""What ties nodes together: a zone, a machine or a host that they share, and shards that they both hold.
+"""The cluster's topology: which nodes share a zone, a machine, a host or shards.
 
 Replicas of one shard should not fail together. But two nodes that share a shard should share more, because
 all their entries then travel in one message and need one sync.
@@ -18,10 +18,10 @@ from holdfast_node.placement.policies.reported_loads import Loads
 
 
 class Ties:
-    """See the module docstring."""
+    """The failure domains of the nodes, and the number of shards that each pair shares."""
 
     def __init__(self, nodes: Mapping[int, Node], loads: Loads, shards: Iterable[Iterable[int]] = ()) -> None:
-        """shards: the replicas of each."""
+        """Builds the topology. `shards` gives the nodes of each existing shard."""
         self.nodes = nodes
         # The latest report from a host counts for all its nodes: one that is down may predate a boot.
         heard = sorted(nodes, key=lambda node: (-loads.node(node).heard_ms_ago, node))
@@ -33,11 +33,11 @@ class Ties:
         self._shared = Counter(pair for replicas in shards for pair in permutations(replicas, 2))
 
     def machine(self, node: int) -> str:
-        """Equal for nodes that are known to share their CPUs."""
+        """Returns an id that is the same for nodes known to share their CPUs."""
         return self._places[node][1]
 
     def crowding(self, replicas: Iterable[int]) -> tuple[int, ...]:
-        """The pairs that can fail together: (in one zone, on one machine, on one host). Less is better."""
+        """Counts the pairs of replicas that share a zone, a machine and a host. Fewer is better."""
         zones = machines = hosts = 0
         for one, other in combinations([self._places[node] for node in replicas], 2):
             zones += one[0] == other[0]
@@ -46,17 +46,20 @@ class Ties:
         return zones, machines, hosts
 
     def places(self, nodes: Iterable[int]) -> tuple[int, ...]:
-        """How many zones, machines and hosts these nodes have. A node without a zone has one of its own."""
+        """Counts the zones, machines and hosts of these nodes.
+
+        A node without a zone counts as its own zone.
+        """
         found = [self._places[node] for node in nodes]
         return tuple(len({place[kind] for place in found}) for kind in range(3))
 
     def neighbours(self, nodes: Sequence[int]) -> Callable[[int], list[int]]:
-        """For any node: how many of these are in its zone, on its machine and on its host."""
+        """Returns a function that counts how many of `nodes` share a node's zone, machine and host."""
         counts = Counter(each for node in nodes for each in enumerate(self._places[node]))
         return lambda node: [counts[each] for each in enumerate(self._places[node])]
 
     def shared(self, node: int, others: Iterable[int]) -> int:
-        """The shards that a node shares with each of the others, added up."""
+        """Sums the numbers of shards that a node shares with each of the others."""
         return sum(self._shared[node, other] for other in others)
 
     def add(self, replicas: Iterable[int]) -> None:

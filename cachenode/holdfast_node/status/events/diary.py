@@ -31,7 +31,7 @@ from holdfast_node.status.events.samples import Ring
 log = logging.getLogger(__name__)
 
 CRASHES_MANY, CRASHES_MS = 3, 3_600_000
-"""So many crashes within this time are a finding, as for the alert HoldfastNodeKeepsCrashing."""
+"""How many crashes within what time raise a finding, as in the alert HoldfastNodeKeepsCrashing."""
 CRASH_TIMES_MAX: Final = 1000
 CORRECTION_MS_MIN: Final = 1000
 _STARTING, _SERVING, _ENDED = "starting", "serving", "ended"
@@ -40,12 +40,12 @@ NOTICE, WARNING = pb.Finding.SEVERITY_NOTICE, pb.Finding.SEVERITY_WARNING
 
 @dataclass
 class Memo:
-    """The head of the file `events`.
+    """The header of the `events` file.
 
     Attributes:
-        phase: how far the latest run has come.
-        version, level, members: as the node knew them last. A difference is an event.
-        plan, plan_ms: the last plan that was recorded, and its end.
+        phase: How far the latest run has come.
+        version, level, members: The last values that the node knew. A change is recorded as an event.
+        plan, plan_ms: The id and end time of the last recorded plan.
     """
 
     saved_ms: int = 0
@@ -61,7 +61,7 @@ class Memo:
 
 
 class Diary:
-    """See the module docstring. Creating it records that a process has started."""
+    """The node's persistent events, samples and run history. Creating it records a process start."""
 
     def __init__(
         self, directory: DataDirectory, clock: Clock, version: str, new_thread: NewThread = SystemThread
@@ -69,12 +69,12 @@ class Diary:
         self.node = directory.identity.node
         self.clock = clock
         self._began = clock.elapsed()
-        self._offset_ms: float | None = None  # of the median clock from `Clock.elapsed`
+        self._offset_ms: float | None = None  # the median clock minus `Clock.elapsed`
         self._writer = files.Writer(
             directory.store_record, directory.date_record, new_thread("holdfast-events")
         )
         self._saved: object = None
-        self._uncorrected: list[tuple[Event, str]] = []  # with the field that has this node's own time
+        self._uncorrected: list[tuple[Event, str]] = []  # each with the field that holds a local clock time
         self.events, self.memo, self.ring = EventList(), Memo(), Ring()
         ran_until_ms = self._load(directory)
         for subject in list(self.events.ongoing):
@@ -92,13 +92,17 @@ class Diary:
     # ---- time ------------------------------------------------------------------------------------------
 
     def now_ms(self) -> int:
-        """By the node's own clock until it has heard those of the others."""
+        """Returns the cluster's median time, or the local time until the other clocks are known."""
         if self._offset_ms is None:
             return self.clock.wall_ms()
         return max(0, round(1000 * self.clock.elapsed() + self._offset_ms))
 
     def set_clock(self, walls_ms: Mapping[int, float], members: int) -> None:
-        """walls_ms: as `Driver.wall_offsets_ms`. Of two clocks among more, either may be the wrong one."""
+        """Adopts the median of the nodes' clocks, and corrects the events recorded before it was known.
+
+        `walls_ms` comes from `Driver.wall_offsets_ms`. Two clocks are not enough in a larger cluster, because
+        either may be the wrong one.
+        """
         if len(walls_ms) < min(3, members):
             return
         self._offset_ms = median(list(walls_ms.values()))
@@ -117,18 +121,18 @@ class Diary:
         return NodeRuns(uptime_ms=uptime_ms, restarts=self.memo.starts - 1, crashes=self.memo.crashes)
 
     def recent_crashes(self) -> int:
-        """Within CRASHES_MS."""
+        """Returns the number of crashes within the last `CRASHES_MS`."""
         now_ms = self.now_ms()
         return sum(abs(now_ms - ms) < CRASHES_MS for ms in self.memo.crash_times_ms)
 
     def problems(self) -> list[str]:
-        """The finding node-crashing."""
+        """Returns the text of the node-crashing finding, or an empty list if it does not apply."""
         if (count := self.recent_crashes()) < CRASHES_MANY:
             return []
         return [f"node {self.node} has crashed {count} times in the last {age_text(CRASHES_MS / 1000)}"]
 
     def figures(self) -> dict[str, float]:
-        """The metrics, by their names without "holdfast_"."""
+        """Returns the uptime, restart and crash metrics, by their names without "holdfast_"."""
         runs, recent = self.runs(), self.recent_crashes()
         return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}
 
@@ -137,18 +141,22 @@ class Diary:
         await self._writer.wait_for_writes()
 
     def note_running(self) -> None:
-        """A crash is later than this."""
+        """Records that the process is still running, which gives a lower bound for the time of a crash."""
         self._writer.date(self.now_ms())
 
     def serving(self) -> None:
-        """The node has opened its ports. It was down until now, however long it has loaded its data."""
+        """Records that the node has opened its ports. The time spent loading data counts as downtime."""
         for event in self._downtime:
             event.last_ms = max(event.time_ms, self.now_ms())
         self.memo.phase = _SERVING
         self.save()
 
     def close(self, problem: BaseException | str | None) -> None:
-        """Records the end of this process. problem: why it ends by itself. The next one ends what lasts."""
+        """Records the end of this process. The next process ends any ongoing events.
+
+        Args:
+            problem: Why the process is exiting by itself, if it is.
+        """
         now_ms, name = self.now_ms(), f"node {self.node}"
         if not problem or isinstance(problem, asyncio.CancelledError | KeyboardInterrupt):
             self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
@@ -165,7 +173,7 @@ class Diary:
         name, phase, at_ms = f"node {self.node}", self.memo.phase, at_ms or self.now_ms()
         if has_crashed:
             what = "ended before it was ready" if phase == _STARTING else "crashed or was killed"
-            self._end_downtime(at_ms)  # an earlier one, if the last process could write nothing
+            self._end_downtime(at_ms)  # an earlier downtime, if the last process could write nothing
             self._note_end(kinds.CRASHED, f"{name} {what}", at_ms)
         elif phase not in ("", _ENDED):
             self._note_end(
@@ -173,7 +181,7 @@ class Diary:
             )
 
     def _note_end(self, kind: str, text: str, at_ms: int) -> None:
-        """It lasts until the next start, and `serving` extends it."""
+        """Begins a downtime event, which lasts until the next start and is then extended by `serving`."""
         severity = WARNING if kind == kinds.CRASHED else NOTICE
         self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
         if kind == kinds.CRASHED:
@@ -205,7 +213,7 @@ class Diary:
     # ---- files -----------------------------------------------------------------------------------------
 
     def _load(self, directory: DataDirectory) -> int:
-        """Returns the last time at which the node is known to have run. 0: there is none."""
+        """Loads the files, and returns when the node is last known to have run, or 0 if never."""
         stored, samples, ran_until_ms = pb.ListEventsResponse(), pb.ListSamplesResponse(), 0
         try:
             ran_until_ms = (files.read(directory.path / files.SAMPLES, samples) or {}).get("saved_ms", 0)
@@ -229,7 +237,7 @@ class Diary:
         return max(int(ran_until_ms), self.memo.saved_ms)
 
     def save(self) -> None:
-        """Has the events written, if anything has changed."""
+        """Queues a write of the events, if anything has changed."""
         if (self.events.changes, vars(self.memo)) != self._saved:
             self.memo.saved_ms = self.now_ms()
             head = asdict(self.memo)
@@ -243,6 +251,6 @@ class Diary:
 
 
 def version_event(node: int, before: str, version: str) -> Event:
-    """Without its time."""
+    """Builds the event for a node's change of version, without a time."""
     text = f"node {node} changed from version {before} to {version}"
     return Event(kind=kinds.UPGRADE, topic=version[:80], severity=NOTICE, text=text, node=node)

@@ -1,9 +1,9 @@
-"""A node's own list of events. Pure.
+"""A node's own list of events, free of any I/O.
 
 Invariants:
-- It has at most EVENTS_MAX events. The kind with the most events gives up its oldest, so that a storm of one
-  kind pushes out no other.
-- What keeps happening to one subject is one event with a count.
+- The list has at most EVENTS_MAX events. The kind with the most events gives up its oldest, so that a storm
+  of one kind pushes out no other.
+- Something that keeps happening to one subject becomes a single event with a count.
 """
 
 from __future__ import annotations
@@ -18,11 +18,14 @@ Event = ClusterEvent
 EVENTS_MAX: Final = 1000
 TEXT_CHARS_MAX: Final = 300
 SEPARATE_MAX, REPEAT_MS = 3, 600_000
-"""Events of one subject are summed up after so many within this time, until there is a pause as long."""
+"""How many events of one subject within what time are listed separately.
+
+Further events are coalesced until there is a pause of the same length.
+"""
 SEPARATE_OF_NODES_MAX: Final = 10
-"""The same for the ups and downs of a node, of which an operator wants to see each."""
+"""How many starts, stops and losses of a node are listed separately. Operators want to see each."""
 BURST_MS: Final = 5000
-"""Elections that follow each other so closely are always summed up."""
+"""The gap below which consecutive elections are always coalesced."""
 
 ONGOING, ENDED, END_UNKNOWN = Event.STATE_ONGOING, Event.STATE_ENDED, Event.STATE_END_UNKNOWN
 STARTED, STOPPED, CRASHED = "node-started", "node-stopped", "node-crashed"
@@ -36,23 +39,23 @@ Subject = tuple[str, str, int, str, str, int]
 
 
 def subject_of(event: Event) -> Subject:
-    """Equal for events that repeat each other."""
+    """Returns a key that is equal for events that repeat each other."""
     return event.kind, event.topic, event.node, event.namespace, event.job, event.home
 
 
 def shortened(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
-    """A cut is marked, because half of an advice can be wrong."""
+    """Truncates a text and marks the cut, because half of a piece of advice can mislead."""
     return text if len(text) <= chars_max else f"{text[: chars_max - 3]}..."
 
 
 class EventList:
-    """See the module docstring.
+    """A bounded list of events that coalesces repetitions.
 
     Attributes:
-        events: in the order in which they were added.
-        ongoing: those that last, by subject. Their `last_ms` is not kept up to date.
-        unobserved: the subjects whose end was not seen, and that have not been checked since.
-        changes: grows with each change.
+        events: The events, in the order in which they were added.
+        ongoing: The ongoing events, by subject. Their `last_ms` is not kept up to date.
+        unobserved: The subjects whose end was not seen, and that have not been checked since.
+        changes: A counter that grows with each change.
     """
 
     def __init__(self, stored: Iterable[Event] = ()) -> None:
@@ -66,7 +69,10 @@ class EventList:
             self._append(event)
 
     def add(self, event: Event, summary: str = "") -> Event:
-        """Returns the listed event that counts it. summary: the text if that is an earlier one."""
+        """Adds an event or coalesces it with an earlier one, and returns the listed event.
+
+        `summary` is the text to use if the event is coalesced.
+        """
         event.text, event.count = shortened(event.text), event.count or 1
         event.last_ms = max(event.last_ms, event.time_ms)
         self.changes += 1
@@ -85,7 +91,10 @@ class EventList:
         return latest
 
     def begin(self, event: Event) -> None:
-        """Adds something that lasts, unless it is known. It may continue one whose end was not seen."""
+        """Adds an ongoing event, unless it is already known.
+
+        It may resume an event whose end was not seen.
+        """
         subject = subject_of(event)
         if subject in self.ongoing:
             return
@@ -99,7 +108,10 @@ class EventList:
             self.add(event)
 
     def end(self, subject: Subject, now_ms: int, *, is_known: bool = True) -> None:
-        """Ends what lasts. is_known false: it can no longer be observed, and lasted at `now_ms`."""
+        """Ends the subject's ongoing event.
+
+        If `is_known` is False, the event was still ongoing at `now_ms` but can no longer be observed.
+        """
         if is_known:
             self.unobserved.discard(subject)
         elif subject in self.ongoing:
@@ -112,7 +124,7 @@ class EventList:
         return self._by_subject[subject][-1] if subject in self._by_subject else None
 
     def _repeated_by(self, event: Event) -> Event | None:
-        """The event with which a new one is summed up."""
+        """Returns the earlier event with which a new one should be coalesced, or None."""
         most = SEPARATE_OF_NODES_MAX if event.kind in (STARTED, STOPPED, CRASHED, LOST) else SEPARATE_MAX
         earlier = self._by_subject.get(subject_of(event), [])[-most:]
         if not earlier or not _is_near(latest := earlier[-1], event, REPEAT_MS):
@@ -150,10 +162,10 @@ def _kind_of(event: Event) -> tuple[str, str]:
 
 
 def _is_near(earlier: Event, later: Event, ms: int) -> bool:
-    """False too if the clock was set back far."""
+    """Returns whether `later` begins within `ms` of `earlier`, which fails if the clock jumped back."""
     return earlier.time_ms - ms <= later.time_ms <= earlier.last_ms + ms
 
 
 def _is_long(event: Event) -> bool:
-    """Whether it is a sum of more than one burst."""
+    """Returns whether the event already coalesces more than one burst."""
     return event.count > 1 and (event.kind != ELECTION or event.last_ms - event.time_ms > 6 * BURST_MS)

@@ -38,13 +38,16 @@ class DamagedError(Exception):
 
 
 def packed(head: dict[str, Any], body: Message) -> bytes:
-    """The content of a file."""
+    """Encodes a file's content as a checksum, a JSON header and the body."""
     data = json.dumps(head).encode() + b"\n" + body.SerializeToString()
     return b"%08x " % zlib.crc32(data) + data
 
 
 def read(file: Path, body: Message) -> dict[str, Any] | None:
-    """Fills the body, and returns the head. None: there is no such file. Raises DamagedError."""
+    """Reads a file into `body` and returns its header, or None if the file does not exist.
+
+    Raises DamagedError if the file cannot be used.
+    """
     try:
         with file.open("rb") as opened:
             checksum, _, data = opened.read(FILE_BYTES_MAX).partition(b" ")
@@ -61,7 +64,7 @@ def read(file: Path, body: Message) -> dict[str, Any] | None:
 
 
 def running_ms(folder: Path) -> int | None:
-    """The time of the file RUNNING. None: there is none."""
+    """Returns the modification time of the `RUNNING` file, or None if it does not exist."""
     try:
         return (folder / RUNNING).lstat().st_mtime_ns // 1_000_000
     except OSError:
@@ -69,23 +72,27 @@ def running_ms(folder: Path) -> int | None:
 
 
 class Writer:
-    """Keeps only the latest content of each file waiting, so a disk that hangs costs no memory."""
+    """Writes files on a thread. Only each file's latest content is queued, so a hung disk costs no memory."""
 
     def __init__(
         self, store: Callable[[str, bytes | None], None], date: Callable[[str, int], None], thread: JobThread
     ) -> None:
-        """store: replaces a file, or removes it for None. date: sets its time. Both raise OSError."""
+        """Creates the writer.
+
+        `store` replaces a file, or removes it if the data is None, and `date` sets a file's modification
+        time. Both may raise OSError.
+        """
         self._store = store
         self._date = date
         self._thread = thread
         self._lock = threading.Lock()
         self._waiting: dict[str, bytes | None] = {}
-        self._running_ms = 0  # waits to be set
+        self._running_ms = 0  # the pending modification time of RUNNING
         self._is_flush_due = False
         self._failed: dict[str, bytes | None] = {}  # only the thread uses it
 
     def write(self, name: str, data: bytes | None) -> None:
-        """Does not block. Files are written in the order of these calls."""
+        """Queues a write, or a removal if `data` is None. Files are written in the order of these calls."""
         with self._lock:
             self._waiting[name] = data
             self._flush_soon()

@@ -1,4 +1,4 @@
-"""Joins the lists of several nodes into the events of the cluster. Pure.
+"""Merges the event lists of several nodes into the cluster's events, without any I/O.
 
 - What several nodes have seen of one subject at the same time is one event.
 - A lost connection is left out if the node itself reports why: it had stopped or crashed. The others know the
@@ -19,16 +19,19 @@ from holdfast_node.status.events import event_list as kinds
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, ONGOING, Event, Subject, subject_of
 
 SAME_MS: Final = 3000
-"""Nodes look once a second, and their clocks differ a little."""
+"""The gap within which two nodes' events count as one. Nodes poll once a second, and clocks differ."""
 START_MS: Final = 15_000
-"""A node that is back may take so long to connect."""
+"""How long a restarted node may take to connect."""
 _SAME_MS_BY_KIND: Final = {
     kinds.FINDING: 15_000,
     kinds.UPGRADE: 60_000,
     kinds.JOINED: 1 << 62,
     kinds.REMOVED: 1 << 62,
 }
-"""Nodes look for findings at different times. One that was down learns late of a change of the cluster."""
+"""Longer gaps than `SAME_MS` for certain kinds of event.
+
+Nodes check for findings at different times, and a node that was down learns of cluster changes late.
+"""
 
 Seen = tuple[int, Event]
 
@@ -42,7 +45,10 @@ class _Loss(NamedTuple):
 
 
 def merged(lists: Mapping[int, Sequence[Event]]) -> list[Event]:
-    """The latest first. lists: by the node that has recorded them. Their events are changed and reused."""
+    """Merges the nodes' event lists into one, latest first.
+
+    `lists` is keyed by the node that recorded the events. The events are modified and reused.
+    """
     by_subject = defaultdict[Subject, list[Seen]](list)
     losses = defaultdict[int, list[_Loss]](list)  # by the node that was lost
     for node, own in lists.items():
@@ -60,7 +66,10 @@ def merged(lists: Mapping[int, Sequence[Event]]) -> list[Event]:
 
 
 def _recency(event: Event) -> tuple[int, bool]:
-    """What keeps happening stays on top. Of a stop and a start in one millisecond, the start is the later."""
+    """Returns the sort key of an event.
+
+    A repeating event stays on top. If a stop and a start share a millisecond, the start counts as later.
+    """
     return event.last_ms if event.count > 1 else event.time_ms, event.kind == kinds.STARTED
 
 
@@ -108,7 +117,10 @@ def _by_node(events: Iterable[Event], *wanted: str) -> defaultdict[int, list[Eve
 
 
 def _unexplained(lost: Event, downs: list[Event], losses: list[_Loss]) -> list[Event]:
-    """The parts of a lost connection in which the node was not down. Corrects the time of a crash."""
+    """Returns the parts of a lost connection during which the node was not down.
+
+    It also corrects the time of a crash.
+    """
     causes = [down for down in downs if _overlap(lost, down, START_MS) and down.time_ms <= lost.last_ms]
     causes = [down for down in causes if lost.time_ms <= down.last_ms + SAME_MS]
     if not causes or lost.count > sum(down.count for down in causes):
@@ -134,7 +146,7 @@ def _unexplained(lost: Event, downs: list[Event], losses: list[_Loss]) -> list[E
 
 
 def _is_illusion(event: Event, losses: Mapping[int, list[_Loss]], downs: Mapping[int, list[Event]]) -> bool:
-    """Whether it is an outage that only the smaller side of a broken network has seen."""
+    """Returns whether the event is an outage that only the smaller side of a partition has seen."""
     if event.kind != kinds.FINDING or event.topic not in UNAVAILABLE:
         return False
     at_ms = event.time_ms

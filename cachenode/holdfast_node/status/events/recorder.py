@@ -1,9 +1,10 @@
-"""Looks at the node once a second, and writes into its diary what has changed.
+"""Polls the node once a second, and records what has changed in its event store.
 
-It only reads what the node keeps anyway, so neither a request nor a log entry does anything for it.
+It reads only what the node keeps anyway, so it adds no work to a request or a log entry.
 
-Findings concern the whole cluster, and a look at them asks every node. So only the first WATCHERS of the
-connected nodes look, and more rarely in a large cluster. Each side of a broken network has its own watchers.
+Findings concern the whole cluster, and checking them queries every node. Only the first WATCHERS of the
+connected nodes therefore check them, and less often in a large cluster. Each side of a network partition has
+its own watchers.
 """
 
 from __future__ import annotations
@@ -36,18 +37,21 @@ TICK_S: Final = 1.0
 SAVE_S: Final = 5.0
 """The least time between two writes of the events, unless a node has come or gone."""
 MEET_S: Final = 10.0
-"""After a start or a join, another node may take so long to connect."""
+"""How long another node may take to connect after a start or a join."""
 NEWS_S: Final = 3.0
-"""A leader that is seen so soon after a connection may have been elected long ago."""
+"""The time after connecting in which a new leader is not recorded, as it may be long established."""
 PAUSED_S: Final = 2.5
-"""After such a gap between two ticks, what the node learns may have happened at any time in the gap."""
+"""The gap between two ticks that counts as a pause.
+
+Whatever the node learns after a pause may have happened at any time during it.
+"""
 WATCHERS: Final = 3
 LOOK_S_MIN, LOOK_FACTOR = 15.0, 15
-"""The pause between two looks at the findings is at least so long, and so many times `refresh_ms`."""
+"""The minimum pause between checks for findings, in seconds and as a multiple of `refresh_ms`."""
 OF_A_KIND_MAX: Final = 20
-"""Of the findings of one look. The rest of a kind are one event."""
+"""How many findings of one kind a check records separately. The rest become one event."""
 _NOT_RECORDED: Final = frozenset(("node-down", "node-cut-off", "host-needed", "unchecked"))
-"""The event node-lost tells of the first three."""
+"""The findings that are not recorded as events. The node-lost event covers the first three."""
 _OF_NODES: Final = FOUND_KINDS | {
     "no-redundancy",
     "replicas-pending",
@@ -55,14 +59,14 @@ _OF_NODES: Final = FOUND_KINDS | {
     "spread",
     "host-crowded",
 }
-"""Findings that need no answer of the placement leader or about the jobs."""
+"""The findings that depend on neither the placement leader's response nor the jobs."""
 _NEED_NO_FIGURES: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
-"""As those of jobs, these are checked although a node does not answer."""
+"""The findings that, like those of jobs, can be checked even if a node does not answer."""
 _DONE: Final = {Kind.SPLIT: "split", Kind.MERGE: "merged", Kind.MOVE: "moved"}
 
 
 class Recorder:
-    """See the module docstring."""
+    """Turns changes in the node's state into events and chart samples."""
 
     def __init__(
         self, diary: Diary, core: NodeCore, nodes: Callable[[], Sequence[NodeView]], traffic: Namespaces
@@ -79,11 +83,14 @@ class Recorder:
         self._leader_changes = 0, 0  # the groups, and the sum of their changes
         self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
         self._saved_at = -math.inf
-        self.finding_counts = Counter[str]()  # by kind, from the latest look; empty unless this node looks
-        self._ticked: tuple[float, int] | None = None  # by `Clock.elapsed`, and by the diary
+        self.finding_counts = Counter[str]()  # by kind, from the last check; only on watchers
+        self._ticked: tuple[float, int] | None = None  # (`Clock.elapsed`, event time) of the last tick
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """A node that shuts down loses its connections itself, so it records nothing more."""
+        """Calls `tick` once a second until the node begins to stop.
+
+        Nothing is recorded after that, because a stopping node drops its connections itself.
+        """
         while not stopping.is_set():
             self.tick()
             await asyncio.sleep(TICK_S)
@@ -109,7 +116,7 @@ class Recorder:
     # ---- nodes -----------------------------------------------------------------------------------------
 
     def _note_pause(self, now_ms: int) -> None:
-        """A process that was frozen, or a machine that slept, has seen nothing meanwhile."""
+        """Detects a frozen process or a sleeping machine, and discards what the pause made unreliable."""
         before, self._ticked = self._ticked, (self._diary.clock.elapsed(), now_ms)
         if before is None or (gap_s := self._ticked[0] - before[0]) < PAUSED_S:
             return
@@ -142,7 +149,7 @@ class Recorder:
                     self._events.add(event)
 
     def _note_addresses(self, nodes: Sequence[NodeView]) -> None:
-        """Each event keeps the address of its node, so that it still names the host after a removal."""
+        """Stores each event's node address in it, so that it still names the host after a removal."""
         self._addresses |= {node.id: node.address for node in nodes}
         if self._addressed_changes != self._events.changes:
             self._addressed_changes = self._events.changes
@@ -173,7 +180,7 @@ class Recorder:
     # ---- shards ----------------------------------------------------------------------------------------
 
     def _note_elections(self, now: float, now_ms: int) -> None:
-        """The first leader of a group is no news."""
+        """Records changes of leader, except for a group's first election."""
         groups = self._core.driver.groups
         changes = len(groups), sum(map(attrgetter("leader_changes"), groups.values()))
         if changes == self._leader_changes:
@@ -200,7 +207,7 @@ class Recorder:
             self._events.add(event, several)
 
     def _note_plans(self, now_ms: int) -> None:
-        """Each replica of the placement group records the plans that have ended, with their own times."""
+        """Records newly ended plans with their own times, on each node that has a placement replica."""
         memo, placement = self._diary.memo, self._core.placement
         ended = placement.state.ended if placement is not None else {}
         if not ended or next(reversed(ended)) == memo.plan:
@@ -208,7 +215,7 @@ class Recorder:
         plans = list(ended.values())
         if memo.plan in ended:
             plans = plans[list(ended).index(memo.plan) + 1 :]
-        else:  # the replica is far ahead of the diary, or still behind it
+        else:  # the replica is far ahead of the event store, or still behind it
             plans = [plan for plan in plans if plan.ended_ms > memo.plan_ms]
         for plan in plans:
             self._events.add(*_plan_event(plan, now_ms))
@@ -244,7 +251,7 @@ class Recorder:
     # ---- findings --------------------------------------------------------------------------------------
 
     async def watch_findings(self, look: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event) -> None:
-        """As `run`."""
+        """Periodically records the cluster's findings if this node is a watcher, until it stops."""
         pause_s, seen_ms = LOOK_S_MIN, self._diary.now_ms()
         while True:
             await asyncio.sleep(pause_s)
@@ -261,7 +268,7 @@ class Recorder:
                     self._events.end(subject, seen_ms, is_known=False)
 
     def _take(self, found: Gathered, seen_ms: int) -> float:
-        """Returns the pause until the next look."""
+        """Records the findings of one check, and returns the pause until the next."""
         self.finding_counts = Counter(problem.kind for problem in found.problems)
         unanswered = {*found.picture.overview.unanswered}
         homes = {space.name: space.home for space in found.namespaces}
@@ -277,7 +284,11 @@ def note_findings(
     now_ms: int,
     homes: Mapping[str, int] = MappingProxyType({}),
 ) -> None:
-    """A finding that could not be checked has not ended. seen_ms: the time of the look before."""
+    """Begins an event for each new finding, and ends the events of findings that are gone.
+
+    If a finding could not be checked, its end is marked as unknown. `seen_ms` is the time of the previous
+    check.
+    """
     grouped: dict[Subject, list[Problem]] = {}
     counts = Counter[str]()
     for each in (each for each in problems if each.kind not in _NOT_RECORDED):
@@ -307,12 +318,12 @@ def note_findings(
 
 
 def _lost(node: int, now_ms: int) -> Event:
-    """merging.py writes its text."""
+    """Builds a node-lost event, whose text merging.py fills in later."""
     return Event(time_ms=now_ms, kind=kinds.LOST, severity=WARNING, node=node)
 
 
 def _plan_event(plan: Plan, now_ms: int) -> tuple[Event, str]:
-    """With its text as one of many."""
+    """Builds the event for an ended plan, and the text to use if it is coalesced with others."""
     ids = " and ".join(str(source.group) for source in plan.sources)
     place = f"of {plan.namespace}" if plan.namespace else "(the placement group)"
     shards, topic = f"shard{'s' * (len(plan.sources) > 1)} {ids} {place}", plan.kind.name.lower()

@@ -1,4 +1,4 @@
-"""A node's ring of samples for the charts, and the sum of the rings of all nodes. Pure.
+"""A node's ring of samples for the charts, and the sum of all nodes' rings.
 
 All nodes end a step at the same multiples of STEP_MS, by the median clock, so their samples can be added.
 """
@@ -23,7 +23,7 @@ from holdfast_node.status.answer import rates_message
 STEP_MS, STEPS = 30_000, 120
 NAMESPACES_MAX: Final = 50
 ALL: Final = ""
-"""In place of a namespace: the sum of all but that of the jobs."""
+"""The pseudo-namespace for the sum of all namespaces except the jobs namespace."""
 _NO_HOMES: Final[Mapping[str, int]] = MappingProxyType({})
 
 Row = Sequence[int]
@@ -44,7 +44,7 @@ class Ring:
     def add(
         self, sample: pb.Sample, traffic: Mapping[str, Counts], homes: Mapping[str, int] = _NO_HOMES
     ) -> None:
-        """Completes the sample with the operations since the last one. traffic: the running counters."""
+        """Appends a sample, after adding how much the `traffic` counters grew since the last one."""
         totals = {name: _row_of_counts(counts) for name, counts in traffic.items()}
         rows = {name: _since(self._totals.get(name, _ZEROS), now) for name, now in totals.items()}
         rows, self._totals = {name: row for name, row in rows.items() if any(row)}, totals
@@ -60,7 +60,7 @@ class Ring:
         self._samples.append((sample.time_ms, sample.SerializeToString()))
 
     def message(self) -> pb.ListSamplesResponse:
-        """All that it has."""
+        """Returns all samples in one message."""
         answer = pb.ListSamplesResponse(step_ms=STEP_MS)
         for _, data in self._samples:
             answer.samples.add().MergeFromString(data)
@@ -69,7 +69,11 @@ class Ring:
     def answer(
         self, names: Sequence[str], now_ms: int, homes: Mapping[str, int] = _NO_HOMES
     ) -> pb.ListSamplesResponse:
-        """The last hour, with the sum of these namespaces under the name ALL. homes: their present ones."""
+        """Returns the last hour's samples, with the named namespaces summed under the name `ALL`.
+
+        `homes` gives the namespaces' current homes, which excludes samples of an earlier namespace with the
+        same name.
+        """
         answer, wanted = pb.ListSamplesResponse(step_ms=STEP_MS), set(names)
         for time_ms, data in self._samples:
             if not now_ms - STEPS * STEP_MS < time_ms <= now_ms + STEP_MS:
@@ -89,7 +93,10 @@ class Ring:
 
 
 def summed(answers: Iterable[pb.ListSamplesResponse], *, is_partial: bool) -> list[pb.Sample]:
-    """The samples of the cluster. A node that has none of a step did not run, so it served nothing."""
+    """Adds up the nodes' samples.
+
+    A node without a sample for a step was not running, so it served nothing.
+    """
     by_time = defaultdict[int, list[pb.Sample]](list)
     for answer in answers:
         for sample in answer.samples:
@@ -126,7 +133,7 @@ def _since(earlier: Row, now: Row) -> Row:
     if earlier == now:
         return _ZEROS
     change = [after - before for before, after in zip(earlier, now, strict=True)]
-    return change if min(change) >= 0 else now  # or its counters have begun again
+    return change if min(change) >= 0 else now  # a decrease means that the counters were reset
 
 
 def _row_of_counts(counts: Counts) -> Row:

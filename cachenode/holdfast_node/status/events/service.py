@@ -1,6 +1,7 @@
-"""The handlers of Cluster.ListEvents and ListSamples. The node that is asked asks the others.
+"""The handlers of Cluster.ListEvents and ListSamples.
 
-It asks in its own name, and applies the permissions of each caller to the result, as for GetStatus.
+The node that receives a call queries the other nodes in its own name, and then applies the caller's
+permissions to the result, as for GetStatus.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from holdfast_node.status.gathering import ANSWER_S, why_silent
 LIMIT_DEFAULT: Final = 100
 NAMESPACES_MAX: Final = 1000
 SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
-"""A merged list is reused for this time, or this many times the CPU time that it has taken."""
+"""How long a merged list is reused at least, in seconds and as a multiple of its CPU time."""
 TURN_FACTOR: Final = 10
-"""Calls for samples take turns, with a pause of so many times their CPU time. Any user may make them."""
+"""The pause between calls for samples, as a multiple of their CPU time. Any user may make these calls."""
 TURN_S: Final = 0.1
-"""A turn waits at most so long for the other nodes, so that one that is silent does not hold up the next."""
+"""How long a call holds its turn while it waits, so that a silent node does not delay the next."""
 
 
 class _Merged(NamedTuple):
@@ -129,7 +130,7 @@ class EventsService:
             asyncio.get_running_loop().call_later(shared_s, self._forget)
 
     def _add_addresses(self, events: list[Event]) -> None:
-        """For events that are very new, were made by merging, or come from an earlier release."""
+        """Fills in the addresses of events that are very new, merged, or from an earlier release."""
         known = {event.node: event.address for event in events if event.address}
         known |= {node.id: node.address for node in self._core.addresses.nodes()}
         for event in events:
@@ -185,7 +186,7 @@ class EventsService:
     # ---- the other nodes -------------------------------------------------------------------------------
 
     async def _ask_others(self, request: Any) -> tuple[dict[int, Any], dict[int, str]]:
-        """The answers, and why the other nodes have given none."""
+        """Queries the other nodes, and returns their responses and the reason for each missing one."""
         peers = self._core.addresses.peers_of(self._context.node)
         answers: dict[int, Any] = {}
         missing: dict[int, str] = {}
@@ -207,7 +208,10 @@ def _authorize(call: Call, method: str, request: Any) -> Grants:
 
 
 def _may_see(grants: Grants, event: Event, spaces: Mapping[str, Namespace]) -> bool:
-    """For a caller without the role monitor. A former namespace of the name may have been another's."""
+    """Returns whether a caller without the monitor role may see the event.
+
+    Events of an earlier namespace with the same name are hidden, because it may have had another owner.
+    """
     if event.namespace and (event.namespace not in spaces or spaces[event.namespace].home != event.home):
         return False
     problem = Problem(event.topic, "", namespace=event.namespace, job=event.job)
@@ -215,7 +219,7 @@ def _may_see(grants: Grants, event: Event, spaces: Mapping[str, Namespace]) -> b
 
 
 def _missing(missing: dict[int, str], grants: Grants) -> Iterable[pb.MissingNode]:
-    """The ids of nodes need the monitor permission."""
+    """Lists the nodes that did not answer, hiding their ids from a caller who may not monitor."""
     if not grants.may_monitor:
         return [pb.MissingNode(problem="has not answered")] if missing else []
     return [pb.MissingNode(node=node, problem=why) for node, why in sorted(missing.items())]
