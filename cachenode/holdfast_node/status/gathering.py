@@ -52,7 +52,6 @@ leader.
 """
 
 # Callers are advised to ask less often as the answer grows, so that each costs a fixed share of a core.
-# `python -m bench.open_page` measures it.
 REFRESH_MS_MIN: Final = 1000
 SHARD_MS, NAMESPACE_MS, NODE_MS = 4, 25, 50
 CALM_FACTOR: Final = 2.5
