@@ -1,7 +1,7 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row.
 
     python -m bench                           all rows, the standard load first; writes .cache/bench
-    python -m bench --rows standard,put-256    some rows. `standard`: all rows that start with it
+    python -m bench --rows standard,put-256   some rows. `standard`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
     python -m bench --before 0.5.0            compares with a version or commit instead of the peers
 
@@ -61,7 +61,7 @@ SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(rate_rows.PAIRINGS, rate_rows.against_etcd),
     **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
-"""Rows with the same function share their clusters."""
+"""The function that measures each row. Rows with the same function share their clusters."""
 ROWS = (*SHARED, *SINGLE)
 """All rows, in the order in which they are measured."""
 
@@ -77,7 +77,7 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         together = [each for each in ROWS if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
         print(f"--- {', '.join(together)}", flush=True)
         made = attempted(bench, together)
-        bench.keep([result for result in made if result.measures])  # a failure leaves the rounds before it
+        bench.keep([result for result in made if result.measures])  # a failure keeps earlier rounds
         for result in made:
             print("\n".join(result.lines()), flush=True)
         print(f"    ({time.monotonic() - began:.0f} s, {stolen})", flush=True)
@@ -156,7 +156,7 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
 
 
 def is_complete(options: argparse.Namespace, results: Sequence[RowResult]) -> bool:
-    """Whether the results may be published: every row was measured, and nothing was scaled down."""
+    """Returns whether every row was measured at full scale, so that the results may be published."""
     shown = {result.row for result in results if not result.skipped}
     return not options.smoke and options.scale >= 1 and set(ROWS) <= shown
 

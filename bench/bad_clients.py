@@ -61,7 +61,7 @@ async def repeats(frames: bytes, connect: Connect) -> None:
 async def opens(
     fields: bytes, body: bytes | None, connect: Connect, *, ends: bool = True, window: int = h2.WINDOW_MAX
 ) -> None:
-    """As many calls as a connection may have. window: for their responses."""
+    """Opens as many calls as a connection allows, with `window` bytes for their responses."""
     client = await connect(h2.preface(window))
     for count in range(limits.STREAMS_MAX):
         client.start(fields, body, ends=ends)
@@ -90,7 +90,7 @@ async def uploads(fields: bytes, body: bytes, connect: Connect, *, ends: bool) -
 
 
 def floods() -> dict[str, tuple[int, Callable[[Connect], Awaitable[None]]]]:
-    """By name: how many clients at a time, and what each does."""
+    """Returns each flood by name: its number of concurrent clients, and what each client does."""
     largest = pb.PutRequest(put={"value": bytes(16 * MIB - 100)}).SerializeToString()
     bomb, zipped = message(gzip.compress(bytes(64 * MIB)), 1), message(gzip.compress(largest), 1)
     put, stream = (call_block(path, {"grpc-encoding": "gzip"}) for path in (PUT, STREAM))
@@ -174,7 +174,7 @@ async def calm(node: NodeProcess) -> None:
 
 
 async def vanish(address: str, after_s: float) -> float:
-    """How long the node keeps the connection of a client that has a stream and then answers nothing."""
+    """Returns how many seconds the node keeps a client that opens a stream and then goes silent."""
     await asyncio.sleep(after_s)
     client = await RawClient.connect(address)
     client.start(call_block(STREAM), message(HELLO), ends=False)

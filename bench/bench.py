@@ -1,4 +1,4 @@
-"""What every row uses: the options, a folder on the disk, and the sides.
+"""Holds the options of a benchmark, and starts the systems that it compares (its sides).
 
 After a side has ended, its data is deleted and the disk synced, so that deletions do not slow down the fsync
 of the next one.
@@ -26,13 +26,13 @@ from bench.turns import Schedule
 
 @dataclass(frozen=True)  # no slots: the command line reads the defaults off the class
 class Bench:
-    """The options of a benchmark, and access to both sides.
+    """The options of a benchmark, with methods that start each side.
 
     Attributes:
-        rounds, turns, turn_seconds: of rows that take turns; see turns.py.
-        seconds: of a measurement that takes no turns.
-        scale: multiplies the keys and times of big rows; below 1 the figures mean nothing.
-        keep: receives the results of rows, also those of the rounds so far.
+        rounds, turns, turn_seconds: The schedule of rows that take turns, as turns.py describes.
+        seconds: The duration of a measurement that takes no turns.
+        scale: A factor for the keys and durations of large rows. Below 1, the results mean nothing.
+        keep: A callback that receives the results of rows, including partial ones after each round.
     """
 
     folder: Path

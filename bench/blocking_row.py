@@ -1,4 +1,4 @@
-"""The row `blocking-1`: one caller in a plain script, beside one in asyncio, in turns on one cluster."""
+"""The row `blocking-1`, which compares the latency of the blocking and the asyncio client."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def median_step_ms(times: list[float]) -> float:
 
 
 def beside_async(bench: Bench) -> RowResult:
-    """By how much the blocking client is slower."""
+    """Measures how much slower the blocking client is than the asyncio client."""
     measures = []
     with bench.ours() as side, holdfast.connect_blocking(side.endpoints) as blocking:
         for method in ARGUMENTS:

@@ -1,4 +1,4 @@
-"""The chart of a benchmark: ratios to the peers, and latencies by percentile. Pure."""
+"""Draws the chart of a benchmark: ratios to the peers, and latencies by percentile."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NAMES = {
 
 
 class Bar(NamedTuple):
-    """How many times better we are, with the noise."""
+    """A bar that shows how many times better Holdfast is, with its confidence interval."""
 
     label: str
     ratio: float
@@ -40,7 +40,7 @@ class Bar(NamedTuple):
 
 
 def faster(measure: Measure) -> Bar | None:
-    """How many times better we are: ours / theirs for rates, theirs / ours for times. More is better."""
+    """Returns the bar of a measure, or None if it has no ratio. A longer bar is always better."""
     ratio = measure.ratio
     if ratio is None or ratio.mean <= 0:
         return None
@@ -62,7 +62,7 @@ def ratio_bars(results: Sequence[RowResult]) -> list[Bar]:
 
 
 def tail(percent: float) -> float:
-    """The position of a percentile on an HDR axis: 1 / the share of slower requests."""
+    """Returns a percentile's position on an HDR axis, which is 1 / the share of slower requests."""
     return 1 / max(1e-4, 1 - percent / 100)
 
 
@@ -91,7 +91,7 @@ def draw_bars(axes: Axes, bars: Sequence[Bar]) -> None:
 
 
 def drawn(results: Sequence[RowResult], environment: str) -> Figure:
-    """The chart, with a line about the environment below it."""
+    """Draws the chart, with a line about the environment below it."""
     bars = ratio_bars(results)
     latency = {
         NAMES[result.row, side]: result.latency[side]

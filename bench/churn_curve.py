@@ -1,5 +1,4 @@
-"""Half an hour of churn: keys are created, changed, expired and deleted, and clients come and go. Memory must
-not grow.
+"""Measures whether memory grows while keys are created, changed, expired and deleted for half an hour.
 
 The number of keys stays about the same. Each write has a new size, so freed memory does not fit the next
 allocation.
@@ -22,7 +21,10 @@ from bench.processes import rss_bytes
 KEYS = 50_000
 HANDS = 48
 TURN_S = 0.02
-"""Minimum time per operation of a hand: about 2 000 operations per second, well below the nodes' limit."""
+"""The minimum time per operation of a caller.
+
+It gives about 2000 operations a second in all, well below the nodes' limit.
+"""
 VALUE_BYTES = (16, 4_096)
 TTL_S = (2.0, 30.0)
 MINUTE_S = 60.0
@@ -61,7 +63,7 @@ async def churn(endpoints: str, seconds: float, seed: int) -> int:
 
 
 def churned(bench: Bench, points: Sequence[float]) -> Points:
-    """points: minutes. All points use one cluster."""
+    """Churns one cluster, and yields its memory after each number of minutes in `points`."""
     with bench.ours() as side:
         before, operations = 0.0, 0
         for minute in sorted(points):

@@ -1,4 +1,4 @@
-"""Idle devices: `python -m bench.connections ADDRESS COUNT`.
+"""Holds the connections of idle devices: `python -m bench.connections ADDRESS COUNT`.
 
 Each device has its own connection (on the direct path, unless HOLDFAST_DIRECT is false) and an open stream
 that the node has accepted. Prints `warm` when all are connected, and ends at a line on stdin.

@@ -6,5 +6,5 @@ from bench.load import Load
 
 
 def cuts(shards: int, load: Load) -> tuple[str, ...]:
-    """The keys at which the shards begin, ascending, without the first."""
+    """Returns the split keys between the shards, in ascending order."""
     return tuple(load.key(number * load.keys // shards).decode() for number in range(1, shards))

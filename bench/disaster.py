@@ -30,7 +30,7 @@ from tests.integration.relocation import move
 from tests.integration.secured_cluster import SecuredCluster, all_connected, secured
 
 PER_SECOND = 2000
-TTL_S = 7200  # of every tenth key
+TTL_S = 7200  # every tenth key has this TTL
 WATCHED = b"d000"
 
 
@@ -43,7 +43,7 @@ def value_of(number, version):
 
 
 async def run(cluster, *words):
-    """A command in a process of its own. Returns its JSON."""
+    """Runs a `holdfast` command in a subprocess, and returns its JSON output."""
     process = await asyncio.create_subprocess_exec(
         *COMMAND, *map(str, words), "--endpoints", cluster.endpoints, "-o", "json",
         stdout=asyncio.subprocess.PIPE, env=os.environ | variables(cluster.tls._asdict()),
@@ -54,7 +54,10 @@ async def run(cluster, *words):
 
 
 class Traffic:
-    """Half puts and half gets, at a steady rate. sent, acknowledged: the latest version of each key."""
+    """A steady load of half puts and half gets.
+
+    It records the latest sent and acknowledged version of each key.
+    """
 
     def __init__(self, client, keys):
         self.sent, self.acknowledged = {}, {}
@@ -100,7 +103,7 @@ async def back_up_while_splitting(cluster, place, keys):
 
 
 def saved(folder):
-    """Key, value and time to live of each key in the files, in order."""
+    """Yields the key, value and TTL of each record in the backup, in key order."""
     for keys, image in pieces(folder.manifest().images, "fleet"):
         for chunk in folder.read(image):
             for key, record in zip(chunk.places, chunk.records, strict=True):
@@ -110,7 +113,10 @@ def saved(folder):
 
 
 async def compare(client, folder, oldest, newest, restored_at):
-    """Returns the number of keys. oldest, newest: the versions that the backup may have."""
+    """Checks the restored keys against the backup, and returns their number.
+
+    The version of each key must lie between its entries in `oldest` and `newest`.
+    """
     files, number = saved(folder), 0
     async for item in client.scan(prefix=""):
         key, value, ttl_ms = next(files)
@@ -124,7 +130,10 @@ async def compare(client, folder, oldest, newest, restored_at):
 
 
 async def mirror(client, *, or_snapshot):
-    """The watched keys as a watch has told them, until one has the value `last`. Or why it has ended."""
+    """Copies keys from a watch until one has the value `last`, and returns the copy.
+
+    If the watch fails, returns the reason instead.
+    """
     known = {}
     try:
         async with client.watch(prefix=WATCHED, or_snapshot=or_snapshot) as watch:

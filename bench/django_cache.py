@@ -28,7 +28,7 @@ VALUE = {"id": 17, "name": "lamp", "price": 1990, "text": "x" * 200}
 
 
 def hit_us(get: Callable[[str], object], calls: int) -> tuple[float, float]:
-    """Wall time and CPU time."""
+    """Returns the wall time and the CPU time of a hit, in microseconds."""
     wall, cpu = time.perf_counter(), time.process_time()
     for _ in range(calls):
         assert get("product:17") is not None
@@ -36,7 +36,10 @@ def hit_us(get: Callable[[str], object], calls: int) -> tuple[float, float]:
 
 
 def calls_of_a_hit(cache) -> float:
-    """Of Python and C functions in this thread. Unlike times, this does not depend on the machine's load."""
+    """Counts the Python and C function calls that a hit makes in this thread.
+
+    Unlike a time, the count does not depend on the machine's load.
+    """
     with cProfile.Profile() as profiled:
         for _ in range(CALLS):
             cache.get("product:17")

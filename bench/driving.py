@@ -1,5 +1,4 @@
-"""Runs load generators: starts them together, reads their results, and measures the CPU time of all
-processes.
+"""Starts load generators together, reads their results, and measures the CPU time of all processes.
 
 Our generators and goload use the same protocol on stdin and stdout, so the same code runs and measures both
 sides. It also computes the percentiles, from the raw samples of both.
@@ -27,7 +26,7 @@ from bench.processes import CpuMeter, rss_bytes
 
 ROOT = Path(__file__).parents[1]
 PATIENCE_S = 1800.0
-"""A generator that prints nothing for this long is ended, so that a benchmark cannot hang."""
+"""The time after which a generator is killed, so that a benchmark cannot hang."""
 
 
 class GeneratorFailedError(RuntimeError):
@@ -39,10 +38,10 @@ class Run:
     """The result of one measurement, or of several turns.
 
     Attributes:
-        samples: the latencies in seconds, ascending. If goload mixes gets and puts, only those of the gets.
-        put_samples: the latencies of the puts in such a mix.
-        elections: counted only for turns.
-        resident_bytes: the memory of all servers together, at the end.
+        samples: The sorted latencies in seconds. If goload mixes gets and puts, these cover only the gets.
+        put_samples: The latencies of the puts in such a mix.
+        elections: The number of elections, which is counted only in rows that take turns.
+        resident_bytes: The memory of all servers together, at the end.
     """
 
     operations: int
@@ -95,13 +94,13 @@ class Generator:
         return self.process.pid
 
     def go(self, seconds: float | None = None) -> None:
-        """Starts a measurement; by default, as the generator was started."""
+        """Starts a measurement, by default of the duration that the generator was started with."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"{seconds or ''}\n")
         self.process.stdin.flush()
 
     def expect(self, event: str) -> dict[str, Any]:
-        """Reads its next line, which must have this event."""
+        """Reads the generator's next line, which must report `event`."""
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
@@ -181,7 +180,7 @@ def ours(load: Load, generators: int) -> list[Load]:
 
 
 def command(load: Load) -> list[str]:
-    """The command that starts one of our generators."""
+    """Returns the command that starts a Python load generator."""
     return [sys.executable, "-m", "bench.generator", load.text()]
 
 
@@ -189,7 +188,10 @@ def command(load: Load) -> list[str]:
 def warm(
     commands: Callable[[int, str], list[str]], count: int, environment: Mapping[str, str] = os.environ
 ) -> Iterator[tuple[list[Generator], Path]]:
-    """Starts generators and yields when all are warm. commands(number, samples file): starts one of them."""
+    """Starts generators, and yields them when all have warmed up.
+
+    `commands` takes a generator's number and its samples file, and returns its command line.
+    """
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-samples-")))
         generators = []
@@ -203,7 +205,7 @@ def warm(
 
 
 class Driver:
-    """Generators that are warm. pids: the servers, whose CPU time and memory are measured."""
+    """Runs measurements with warm generators, and meters the CPU time and memory of the servers."""
 
     def __init__(self, generators: Sequence[Generator], folder: Path, pids: Mapping[str, int]) -> None:
         self._generators, self._folder = generators, folder
@@ -216,7 +218,7 @@ class Driver:
         return [generator.pid for generator in self._generators]
 
     def measure(self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """One measurement. meanwhile: called during it."""
+        """Runs one measurement, and calls `meanwhile` during it."""
         meter = CpuMeter(self._pids)
         for generator in self._generators:
             generator.go(seconds)
@@ -246,7 +248,7 @@ def driven(
 def driven_by_ours(
     load: Load, generators: int, pids: Mapping[str, int], environment: Mapping[str, str]
 ) -> AbstractContextManager[Driver]:
-    """Starts our generators."""
+    """Starts Python generators that share the load."""
     loads = ours(load, generators)
     return driven(
         lambda number, samples: command(replace(loads[number], samples=samples)),

@@ -59,13 +59,16 @@ def started(
 
 
 def environment_of(release: str, folder: Path) -> dict[str, str]:
-    """Selects the packages of a commit, except its command line: the generators use the loops of ours."""
+    """Returns an environment that imports the packages of an earlier commit.
+
+    The command line's package is left out, because the generators use its load loops from this checkout.
+    """
     paths = releases.extract(release, folder)["PYTHONPATH"].split(os.pathsep)
     return {"PYTHONPATH": os.pathsep.join(path for path in paths if Path(path).name != "cli")}
 
 
 def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]:
-    """The runs of both SIDES for each row. Raises PeerAbsentError if a row needs Go and it is missing."""
+    """Measures each row on both sides. Raises PeerAbsentError if a row needs Go and it is missing."""
     if any(row in standard_rows.ROWS for row in rows):
         go_driver.built()
     environment = environment_of(release, bench.folder / "before")
@@ -83,7 +86,10 @@ def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]
 
 
 def our_cpu_us(run: Run) -> float:
-    """That of nodes and SDK. goload is the same on both sides, so it would only dilute a difference."""
+    """Returns the CPU time per operation of the nodes and the SDK.
+
+    The Go program is the same on both sides, so it would only dilute a difference.
+    """
     return run.servers_cpu_us + (run.client_cpu_us if "sdk" in run.said[0] else 0)
 
 
@@ -105,7 +111,7 @@ LEGEND = "±: the 95 % confidence interval of the rounds. ~: the difference is w
 
 
 def table(found: Mapping[str, Runs]) -> list[str]:
-    """A line with the ratios now / before for each row, one for all rows together, and what went wrong."""
+    """Formats the now/before ratios of each row and of all rows together, followed by any failures."""
     lines = [["row", *FIGURES, *MEDIANS]]
     # A run without one success has no CPU time per operation.
     void = [
@@ -139,7 +145,10 @@ def medians(of: Callable[[Run], float], runs: Runs) -> str:
 
 
 def cell(of: Callable[[Run], float], rows: Sequence[Runs]) -> str:
-    """The ratio of a figure. Rows share clusters, so several of them still give only one ratio a round."""
+    """Formats the now/before ratio of a metric.
+
+    Rows share clusters, so several rows still give only one ratio a round.
+    """
     now, before = (
         [statistics.geometric_mean(map(of, runs)) for runs in zip(*(row[side] for row in rows), strict=True)]
         for side in SIDES

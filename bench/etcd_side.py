@@ -1,4 +1,4 @@
-"""etcd: three members on loopback with fsync on and default settings, built from its Go module."""
+"""Runs three etcd members on loopback, with fsync on and default settings."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ class Etcd:
 
     name = "etcd"
     settle_s = 0.3
-    """After a freeze of 5 s its members connect anew. A get that is sent meanwhile stops all gets for 7 s."""
+    """The time that the members get to reconnect, which they do after a freeze of 5 s.
+
+    A get that is sent meanwhile stops all gets for 7 s.
+    """
 
     def __init__(self, processes: list[subprocess.Popen[bytes]], ports: list[int]) -> None:
         self._processes = processes
@@ -38,7 +41,7 @@ class Etcd:
             return said
 
     def leader(self) -> int:
-        """The index of the member that leads."""
+        """Returns the index of the member that leads."""
         said = [self._status(port) for port in self._ports]
         members = [each["header"]["member_id"] for each in said]
         return members.index(said[0]["leader"])

@@ -45,7 +45,7 @@ def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path 
 
 
 class Latest:
-    """latest.json: the rows of this run so far, in the form of bench.json."""
+    """Keeps the results so far in latest.json, in the format of bench.json."""
 
     def __init__(self, facts: Mapping[str, Any], place: Path = PLACE) -> None:
         self._facts, self._place = facts, place
@@ -59,7 +59,7 @@ class Latest:
 
 
 def environment_of(facts: Mapping[str, Any]) -> str:
-    """Machine and versions in one line."""
+    """Describes the machine, the versions and the schedule in one line."""
     machine, versions, how = facts["machine"], facts["versions"], facts["how"]
     peers = ", ".join(f"{name} {versions[name]}" for name in ("etcd", "redis") if versions[name])
     return (
@@ -70,7 +70,7 @@ def environment_of(facts: Mapping[str, Any]) -> str:
 
 
 def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
-    """The Markdown page."""
+    """Renders the results as a Markdown page."""
     how = facts["how"]
     parts = [
         "# Bench: beside its peers",

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 Samples = dict[str, dict[str, float]]
-"""Name -> labels as written -> value."""
+"""The values of metrics, by name and then by the text of their labels."""
 
 
 def parsed(page: str) -> Samples:
-    """All samples of a page."""
+    """Parses all samples of a page."""
     found: Samples = {}
     for line in page.splitlines():
         if not line or line.startswith("#"):
@@ -19,5 +19,5 @@ def parsed(page: str) -> Samples:
 
 
 def total(samples: Samples, name: str) -> float:
-    """The sum over all labels; 0 if there is none."""
+    """Returns the sum of a metric over all labels, or 0 if the metric is missing."""
     return sum(samples.get(name, {}).values())

@@ -46,7 +46,7 @@ from tests.integration.secured_cluster import SecuredCluster, all_connected, com
 
 BATCH, PEAK_DEVICES, WINDOW_S = 1000, 10_000, 5
 SHARED_CONNS = 100
-"""To each node."""
+"""The number of shared connections to each node."""
 DEADLINE_S, IDLE_S = 120, 5
 TEN = {name: values[0] for name, values in SETTINGS.items()}
 LABELS = {
@@ -58,7 +58,7 @@ MISSED = {"brightness": 80}
 
 
 class Fleet(NamedTuple):
-    """A cluster for devices. ports: the addresses that they call. tls: goload's flags."""
+    """A cluster for devices, with the addresses that they call and goload's TLS flags."""
 
     name: str
     side: Holdfast
@@ -67,7 +67,7 @@ class Fleet(NamedTuple):
     tls: dict[str, str]
 
     def pids(self) -> dict[str, int]:
-        """In earlier commits, the device port of a node is a child process."""
+        """Returns the process ids by name. In older commits, a node's device port is a child process."""
         nodes = {f"node {node.number}": node.pid for node in self.side.nodes}
         return nodes | {f"{name}'s port": child for name, pid in nodes.items() for child in children(pid)}
 
@@ -82,7 +82,7 @@ def running(name: str, home: Path, environment: dict[str, str], options) -> Iter
         ports = cluster.endpoints.split(",") if options.main_port else cluster.add_device_ports()
         cluster.start(init=True)
         all_connected(cluster)
-        command(cluster, "plan pause balance split-by-load merge")  # each would begin a term
+        command(cluster, "plan pause balance split-by-load merge")  # each would cause elections
         command(cluster, "plan limits --split-bytes 1GiB")
         command(cluster, "namespace create fleet --hashed --noevict --shards 3 --budget 1GiB")
         tls = cluster.nodes[1].tls
@@ -100,7 +100,7 @@ def patched(document: Document, **given) -> Document:
 
 
 def home_in(device: str, value: bytes) -> Home | None:
-    """That which has sealed a document. Earlier commits have none."""
+    """Returns the home that sealed a document, or None for the unsealed documents of older commits."""
     if not Document(device, value, 1 << 62, 0).version:
         return None
     return Home(SEAL.unpack(value[-SEAL.size :])[1] ^ zlib.crc32(device.encode()))
@@ -117,7 +117,7 @@ async def create_sealed(names: list[str], value: bytes, home: Home, client: hold
 def filled(
     client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None, prefix: str = "lamp-"
 ) -> list[str]:
-    """Gives all devices this document. Returns their names. home: that of its seal."""
+    """Stores one document for `count` devices, sealed by `home` if given, and returns their names."""
     names = [f"{prefix}{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
         if home:
@@ -141,7 +141,10 @@ def varied(document: Document, rng: random.Random) -> bytes:
 
 
 def memory(fleet: Fleet, options) -> None:
-    """The document is that of a real device: created, synced, and three times changed and reported."""
+    """Measures the memory that a document takes on each replica.
+
+    The model is a device that was created and synced, and then changed and reported three times.
+    """
     side, client = fleet.side, fleet.client
     client.devices.update("model", TEN, labels=LABELS)
     point = client.devices.sync("model", None, TEN).point
@@ -167,7 +170,7 @@ def memory(fleet: Fleet, options) -> None:
 
 
 def idle(fleet: Fleet, options) -> None:
-    """Connections to the first node, each after one health check."""
+    """Measures what idle connections cost the first node, after one health check on each."""
 
     def connected(count: int):
         return driving.warm(lambda *_: fleet.goload("idle", conns=count), 1)
@@ -274,7 +277,7 @@ def returning(fleets: list[Fleet], options) -> None:
 
 
 def counting(fleets: list[Fleet], options) -> None:
-    """In pairs, the first changing with each round. Then the latency of another caller during counts."""
+    """Compares a count with counting a listing, and then measures what counts cost another caller."""
     each = (options.devices or 100_000) // len(VERSIONS)
     for fleet in fleets:
         for version in VERSIONS:
@@ -325,7 +328,10 @@ def repeat(call, is_over) -> int:
 
 
 def times_ms(call, is_over) -> list[list[int]]:
-    """Of 20 calls a second, by window. They do not wait for each other. A failed one counts as a minute."""
+    """Makes 20 calls a second in an open loop, and returns their latencies by time window.
+
+    A failed call counts as a minute.
+    """
     took, began = defaultdict(list), time.monotonic()
 
     def timed(due: float) -> None:

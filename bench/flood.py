@@ -1,5 +1,4 @@
-"""Sends more puts than a node can handle, from one process: `python -m bench.flood ASKED`, ASKED as
-JSON.
+"""Sends more puts than a node can handle: `python -m bench.flood OPTIONS`, with the options as JSON.
 
 The SDK refuses requests that would wait too long, and a refusal costs as much as a put. On cores shared with
 the nodes, it would be the bottleneck. So this program acts like many clients together: it sends full frames,
@@ -35,18 +34,23 @@ from bench.generator import say, settle, wait_for_start
 from bench.load import KEYS, STRIDE, VALUE_BYTES
 
 AS_COLUMNS = "FLOOD_SINGLE_PUTS" not in os.environ
-"""As the SDK sends puts. Single ones cost more to refuse."""
+"""Whether puts are sent as columns, as the SDK sends them. Single puts cost more to refuse."""
 STREAMS = 16
 CLOSED_FRAMES = 4
-"""Frames in flight on all streams, without a rate: enough that the node never waits."""
+"""The number of frames in flight in a closed loop, which is enough that the node never waits."""
 UNSENT_FRAMES_MAX = 2
-"""Frames that wait for HTTP/2 in one stream. More are not created: the SDK would refuse them too."""
+"""The most frames that may wait for HTTP/2 in one stream. The SDK would refuse more too."""
 DRAIN_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """rate: puts per second, open loop; 0: closed loop. address: of the leader's node."""
+    """The options of a flood.
+
+    Attributes:
+        address: The address of the leader's node.
+        rate: The puts per second of an open loop, or 0 for a closed loop.
+    """
 
     address: str
     rate: float
@@ -61,7 +65,7 @@ class Asked:
 
 
 class Answered:
-    """The answers. All results in one message have the latency of their frame."""
+    """The outcomes and latencies of the puts. All results in a message have their frame's latency."""
 
     def __init__(self) -> None:
         self.good = 0
@@ -77,7 +81,7 @@ class Stream:
         self.frames = FrameStream(asked.address, self._take)
         self._asked = asked
         self._answered = answered
-        self._due: list[float] = []  # for each frame
+        self._due: list[float] = []  # when each frame was due
         self._left: list[int] = []  # for each frame: operations without an answer
         self._oldest = 0  # the first frame with operations left
         self._kind = b"v" * asked.value_bytes, 0

@@ -45,7 +45,7 @@ class FrameStream:
 
     @property
     def unsent_frames(self) -> int:
-        """Frames that the connection has not accepted yet."""
+        """The number of frames that the connection has not accepted yet."""
         return self._frames.qsize()
 
     def send(self, frame: bytes) -> None:

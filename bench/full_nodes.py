@@ -31,7 +31,7 @@ from bench import processes
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually
 
 WRITERS = 4
-"""For each namespace."""
+"""The number of writers for each namespace."""
 LARGE_READERS = 8
 BATCH_KEYS = 2000
 TIMEOUT_S = 30.0
@@ -40,12 +40,12 @@ RLIMITS = {"data": resource.RLIMIT_DATA, "as": resource.RLIMIT_AS}
 
 
 def random_value_of(key: str) -> bytes:
-    """A key names the size of its value."""
+    """Returns an incompressible value of the size that the key starts with."""
     return random.Random(key).randbytes(int(key.partition("/")[0]))
 
 
 def value_of(key: str) -> bytes:
-    """As long as `random_value_of`, but it can be compressed to a quarter."""
+    """Returns a value as long as `random_value_of` does, which compresses to a quarter."""
     size = int(key.partition("/")[0])
     return random.Random(key).randbytes(size // 4).ljust(size)
 
@@ -107,7 +107,7 @@ class Run:
             await asyncio.sleep(0.1)
 
     async def put(self, client: holdfast.Client, keys: list[str], value_of=value_of) -> list[str]:
-        """Returns the keys that were acknowledged."""
+        """Puts the keys, counts the outcomes, and returns the keys that were acknowledged."""
         try:
             outcomes = list(await client.put_many({key: value_of(key) for key in keys}, timeout_s=TIMEOUT_S))
         except SomeFailedError as problem:
@@ -138,7 +138,7 @@ class Run:
                 self.slowest_read_s = max(self.slowest_read_s, time.monotonic() - began)
 
     async def disturb(self, node: NodeProcess) -> None:
-        """The node misses so much that it needs snapshots."""
+        """Kills a node for so long that it needs snapshots, restarts it, and takes a backup."""
         await self.offered(0.5)
         self.note_peak(node)
         self._down = node

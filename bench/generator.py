@@ -73,7 +73,7 @@ def settle() -> None:
 
 
 def measured(tally: Tally, seconds: float, batch: int) -> dict[str, Any]:
-    """The event at the end of the measurement."""
+    """Builds the event that reports the end of a measurement."""
     return {
         "event": "measured",
         "operations": len(tally.samples) * batch,

@@ -27,16 +27,16 @@ class PeerAbsentError(RuntimeError):
 
 
 class GoLoad(NamedTuple):
-    """A load of goload. The fields after the first are its flags.
+    """A load for goload. The fields after the first become its flags.
 
     Attributes:
-        client: one of `standard_rows.CLIENTS` for Holdfast; etcd; redis.
-        callers: each has one call under way. Not used with a rate.
-        rate: calls a second, at random times.
-        put_share: the share of the calls that are puts. The others are gets.
-        batch, serializable: only for etcd.
-        skew: the exponent of Zipf's law for the keys.
-        clients: how many share the calls.
+        client: The client to use, such as "etcd", "redis" or a key of `standard_rows.CLIENTS`.
+        callers: The number of calls in flight. It is ignored if `rate` is set.
+        rate: The calls per second, which arrive at random times.
+        put_share: The share of the calls that are puts. The others are gets.
+        batch, serializable: Options that apply only to etcd.
+        skew: The exponent of Zipf's law for the keys.
+        clients: The number of clients that share the calls.
     """
 
     client: str
@@ -64,7 +64,7 @@ def built(name: str = "goload") -> Path:
 
 
 def command(load: str, addresses: Sequence[str], **flags: object) -> list[str]:
-    """The command that starts goload. flags: see its -help."""
+    """Returns the command that starts goload with these flags."""
     flags = {"load": load, "endpoints": ",".join(addresses), **flags}
     return [str(built()), *(f"-{name.replace('_', '-')}={value}" for name, value in flags.items())]
 
@@ -72,7 +72,7 @@ def command(load: str, addresses: Sequence[str], **flags: object) -> list[str]:
 def driven(
     load: GoLoad, addresses: Sequence[str], pids: Mapping[str, int], **flags: object
 ) -> AbstractContextManager[Driver]:
-    """Starts goload. pids: the servers. flags: further ones, such as warmup and fill."""
+    """Starts goload with the load and any further `flags`, and meters the servers in `pids`."""
     flags |= load._asdict()
     del flags["client"]
     words = command(load.client, addresses, deadline=TIMEOUT_S, value=VALUE_BYTES, **flags)

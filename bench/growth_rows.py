@@ -22,11 +22,14 @@ SERVERS = 3
 NODES = {"nodes-6": 6, "nodes-12": 12}
 NODE_SHARDS = 4
 NODE_RATE = 40
-"""Calls a second for each node. Two cores must not be full with 12 nodes, or calls would share their work."""
+"""The calls per second for each node.
+
+Twelve nodes must not saturate two cores, or calls would share their work.
+"""
 
 
 def more_shards(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """The SDK's 256 callers on SHARDS shards and on one."""
+    """Compares the rate of the SDK's 256 callers on `SHARDS` shards with their rate on one."""
     many, one = f"{SHARDS} shards", "1 shard"
     starts = {many: partial(bench.ours, splits=cuts(SHARDS, Load("put", ""))), one: partial(bench.ours)}
     entries = {row: {side: Entry(side, SHARDED[row]) for side in starts} for row in rows}
@@ -46,7 +49,7 @@ def _rates(runs: Sequence[Run]) -> list[float]:
 
 
 def more_nodes(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """The CPU of all nodes for a call. Shards and rate grow with the nodes; 95 % of the calls are gets.
+    """Measures the nodes' CPU time per call as nodes, shards and rate grow together, with 95 % gets.
 
     Stubs call any node, which forwards what it has no replica for. The SDK calls the right one.
     """

@@ -29,7 +29,7 @@ KEY_BYTES = 10
 
 
 def read_trace(path: str, length: int) -> list[bytes]:
-    """The first keys of a trace."""
+    """Reads the first `length` keys of a trace."""
     if path.endswith(".xz"):
         with lzma.open(path) as packed:
             numbers = [number for (number,) in struct.iter_unpack(">I", packed.read(4 * length))]
@@ -42,10 +42,12 @@ def read_trace(path: str, length: int) -> list[bytes]:
 def replay(
     endpoints: str, policy: str, trace: Sequence[bytes], entries: int, *, followers: bool, disturbed: bool
 ) -> tuple[float, dict[float, float]]:
-    """The hit ratio in percent, and those that `namespace advise` predicts for multiples of the size.
+    """Replays a trace, and returns its hit ratio in percent and the predictions of `namespace advise`.
 
-    followers: any replica answers reads. disturbed: in the middle the leader changes, and the shard is split
-    into two with half the budget each.
+    Args:
+        followers: Whether any replica may serve reads.
+        disturbed: Whether to change the leader halfway, and then split the shard into two with half the
+            budget each.
     """
     command, name = Holdfast(endpoints), f"trace{time.time_ns()}"
     size = max(1200, 2 * MIB // entries + 1)  # half the budget is still a valid one

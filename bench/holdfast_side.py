@@ -1,5 +1,4 @@
-"""Holdfast: three nodes as processes with fsync on, and the default configuration except for what is
-described here.
+"""Runs Holdfast's side of a benchmark: three node processes with fsync on and default settings.
 
 Some rows change the configuration (a budget for their keys, or splits of the key space). They do so in their
 own code and mention it in their notes. Policies that split and merge shards are paused, because a row
@@ -29,15 +28,18 @@ CALM_S = 5.0
 PAUSED = ("split-by-size", "split-by-load", "merge")
 NAMESPACE = "standard"
 FIRST_REST_S = 3.0
-"""Calls are slower in the first seconds of a namespace, which would count against the first row."""
+"""The pause after creating the namespace.
+
+Calls are slower in its first seconds, which would count against the first row.
+"""
 TTL = "1h"
-"""Of the keys of a secured cluster. None expires during a run."""
+"""The TTL of the keys in a secured cluster. None expires during a run."""
 
 
 class Setup(NamedTuple):
-    """A cluster for the standard load, with a hashed namespace.
+    """The configuration of a cluster for the standard load, which uses a hashed namespace.
 
-    is_secured: calls have mutual TLS and the token of a user who is no admin, and keys have a time to live.
+    With `is_secured`, calls use mutual TLS and the token of a user who is not an admin, and keys have a TTL.
     """
 
     shards: int = 48
@@ -57,7 +59,7 @@ class Setup(NamedTuple):
 
 
 class Holdfast:
-    """A running Holdfast cluster. go_flags: what goload needs for it, such as a namespace or credentials."""
+    """A running Holdfast cluster, with the flags that goload needs for it, such as credentials."""
 
     name = "Holdfast"
     settle_s = 0.0
@@ -78,7 +80,7 @@ class Holdfast:
         return list(self.cluster.nodes.values())
 
     def pids(self) -> dict[str, int]:
-        """The process ids by name. The node that leads the first shard is called `leader`."""
+        """Returns the process ids by name. The node that leads the first shard is called `leader`."""
         leader = self.cluster.leader().number
         return {f"node {node.number}" if node.number != leader else "leader": node.pid for node in self.nodes}
 
@@ -86,7 +88,7 @@ class Holdfast:
         return [node.pid for node in self.nodes]
 
     def driven(self, load: Load | GoLoad, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
-        """Starts generators: goload, or ours with the SDK of the cluster's commit."""
+        """Starts goload, or Python generators that use the SDK of the cluster's commit."""
         if isinstance(load, GoLoad):
             addresses = [node.address for node in self.nodes]
             return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill, **self._go_flags)
@@ -94,16 +96,16 @@ class Holdfast:
         return driven_by_ours(load, self.generators, self.pids(), self.cluster.environment)
 
     def run(self, load: Load, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """Runs one measurement. meanwhile: called after its start."""
+        """Runs one measurement, and calls `meanwhile` after its start."""
         with self.driven(load, load.warmup, fill=load.fill) as driver:
             return driver.measure(meanwhile=meanwhile)
 
     def metrics(self) -> list[exposition.Samples]:
-        """The current metrics of each node."""
+        """Fetches the current metrics of each node."""
         return [exposition.parsed(node.ask("/metrics")[1]) for node in self.nodes]
 
     def terms(self) -> dict[str, float]:
-        """The highest known term of each shard. It grows with every change of the leader."""
+        """Returns the highest known term of each shard, which grows with every change of the leader."""
         highest: dict[str, float] = {}
         for replica in (replica for node in self.nodes for replica in node.replicas()):
             group = str(replica.shard.group)
@@ -111,7 +113,7 @@ class Holdfast:
         return highest
 
     def snapshots(self) -> dict[int, int]:
-        """The index of each node's latest snapshot of the first shard."""
+        """Returns the index of each node's latest snapshot of the first shard."""
         return {
             node.number: replica.snapshot_index
             for node in self.nodes
@@ -120,7 +122,7 @@ class Holdfast:
         }
 
     def writes_snapshot(self) -> list[bool]:
-        """For each node: whether it is writing a snapshot of the first shard."""
+        """Returns for each node whether it is writing a snapshot of the first shard."""
         folders = (node.config.parent / "data" / "snapshots" / str(FIRST_GROUP) for node in self.nodes)
         return [any(folder.glob("*.tmp")) for folder in folders]
 
@@ -146,7 +148,7 @@ def running(
     module: str = "holdfast_node",
     environment: dict[str, str] | None = None,
 ) -> Iterator[Holdfast]:
-    """Runs a fresh cluster, and stops it at the end. environment: for its nodes and its generators."""
+    """Runs a fresh cluster, and stops it at the end. Its nodes and generators get `environment`."""
     cluster = ProcessCluster(home, nodes=nodes, splits=splits, module=module, environment=environment)
     if budget_bytes:
         for node in cluster.nodes.values():  # the namespace is the last table in the file
@@ -167,7 +169,7 @@ def running(
 def for_standard_load(
     home: Path, setup: Setup, environment: dict[str, str] | None = None
 ) -> Iterator[Holdfast]:
-    """Runs a fresh cluster whose planner is paused, and stops it at the end. environment: for its nodes."""
+    """Runs a fresh cluster for the standard load with the planner paused, and stops it at the end."""
     flags: dict[str, object] = {"namespace": NAMESPACE}
     create = f"namespace create {NAMESPACE} --hashed --shards {setup.shards}"
     if setup.has_leases:

@@ -16,7 +16,7 @@ CALM_S = 5.0
 
 
 def idle(bench: Bench, row: str) -> RowResult:
-    """Measures the row, in percent of a core over half a minute."""
+    """Measures the CPU time of idle nodes over half a minute, in percent of a core."""
     seconds = IDLE_S * bench.scale
     with bench.ours(splits=cuts(SHARDS[row], Load("put", ""))) as side:
         wait(CALM_S * bench.scale)

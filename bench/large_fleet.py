@@ -30,7 +30,7 @@ from tests.integration.process_cluster import NodeProcess, ProcessCluster, event
 
 BATCH_KEYS, WRITERS, SAMPLE_KEYS = 20_000, 4, 10_000
 SHARD_KEYS = 500_000
-"""With these records, a shard stays below the size at which the planner splits it."""
+"""The keys per shard, chosen so that a shard stays below the size at which the planner splits it."""
 TIMEOUT_S = 600.0
 ZONES = ("Europe/Oslo", "Europe/Lisbon", "America/Denver", "Asia/Seoul", "Africa/Nairobi")
 
@@ -40,7 +40,7 @@ def key_of(number: int) -> bytes:
 
 
 def settings_of(number: int) -> bytes:
-    """About 250 bytes of JSON, which follow from the number."""
+    """Returns about 250 bytes of JSON that are derived from the number."""
     drawn = hashlib.sha256(b"%d" % number).digest()
     return (
         f'{{"account":"{drawn[:6].hex()}","brightness":{drawn[6] % 101},"volume":{drawn[7] % 11},'
@@ -60,7 +60,7 @@ class Run:
         self.peak_bytes = self.failures = 0
 
     def terms(self) -> dict[int, int]:
-        """The highest term of each shard."""
+        """Returns the highest term of each shard."""
         replicas = (replica for node in self.cluster.nodes.values() for replica in node.replicas())
         return dict(sorted((replica.shard.group, replica.term) for replica in replicas))
 
@@ -151,7 +151,7 @@ async def command(cluster: ProcessCluster, line: str) -> None:
 
 async def measure(cluster: ProcessCluster, key_count: int) -> None:
     replicas, shards = len(cluster.nodes), max(3, -(-key_count // SHARD_KEYS))
-    await command(cluster, "plan pause balance split-by-load merge")  # each would begin terms
+    await command(cluster, "plan pause balance split-by-load merge")  # each would cause elections
     await command(
         cluster, f"namespace create fleet --hashed --noevict --shards {shards} --replicas {replicas}"
     )

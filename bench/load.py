@@ -8,19 +8,20 @@ from dataclasses import asdict, dataclass
 KEYS = 10_000
 VALUE_BYTES = 256
 STRIDE = 104_729
-"""Prime, so that a caller visits the whole key space."""
+"""The step between a caller's keys. It is prime, so that a caller visits the whole key space."""
 CALLER_STRIDE = 7_919
 TIMEOUT_S = 5.0
-"""For each operation."""
+"""The timeout of each operation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
     """The work of one generator.
 
-    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes).
-    rate: requests per second of an open loop; 0: closed loop with `callers`.
-    first: number of the first caller, so that generators do not use the same keys at the same time.
+    Attributes:
+        kind: One of put, lget, sget, batch (`put_many` of `batch` pairs) and mixed (reads and writes).
+        rate: The requests per second of an open loop, or 0 for a closed loop with `callers`.
+        first: The number of the first caller, so that generators do not use the same keys at the same time.
     """
 
     kind: str
@@ -34,7 +35,7 @@ class Load:
     key_form: str = "device/{:012d}"
     fill: bool = False
     fill_from: int = 0
-    """Keys below this exist already."""
+    """The number of the first key to fill in, because those below it exist already."""
     batch: int = 1
     rate: float = 0.0
     timeout_s: float = TIMEOUT_S

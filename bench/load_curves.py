@@ -1,4 +1,4 @@
-"""Curves of a closed loop: shards, keys, value sizes, callers. And a hot key, in an open loop.
+"""Measures scaling curves for shards, keys, value sizes, callers and a hot key.
 
 Each yields a point as soon as it is measured. Each point uses a fresh cluster, except for keys, where filling
 the cluster would take longer than measuring.
@@ -29,7 +29,7 @@ Points = Iterator[tuple[float, Figures]]
 
 
 def figures_of(prefix: str, run: Run) -> Figures:
-    """The figures of one load."""
+    """Returns the rate, latencies, errors and CPU times of a run, under names that start with `prefix`."""
     if not run.samples:
         return {f"{prefix}_errors": float(run.errors)}
     return {
@@ -50,7 +50,7 @@ def both(bench: Bench, side: Holdfast, load: Load) -> Figures:
 
 
 def shards(bench: Bench, points: Sequence[float]) -> Points:
-    """One namespace with evenly split shards and evenly used keys."""
+    """Measures puts and gets for each number of shards, with the keys spread evenly over them."""
     load = Load("put", "", callers=MANY, fill=True)
     for count in points:
         with bench.ours(splits=cuts(int(count), load)) as side:
@@ -58,7 +58,7 @@ def shards(bench: Bench, points: Sequence[float]) -> Points:
 
 
 def keys(bench: Bench, points: Sequence[float]) -> Points:
-    """One growing shard, with a budget for two million keys. Waits until the work after filling is done."""
+    """Measures one shard as its keys grow, letting the cluster come to rest after each fill."""
     there = 0
     with bench.ours(budget_bytes=BIG_BUDGET) as side:
         for count in sorted(points):
@@ -76,7 +76,7 @@ def keys(bench: Bench, points: Sequence[float]) -> Points:
 
 
 def values(bench: Bench, points: Sequence[float]) -> Points:
-    """Uses fewer keys for large values: 64 MiB of data are enough."""
+    """Measures each value size, with fewer keys for large values so that the data stays near 64 MiB."""
     for size in points:
         count = int(min(KEYS, max(100, FILLED_BYTES // size)))
         load = Load("put", "", callers=FEW, keys=count, value_bytes=int(size), fill=True)
@@ -88,7 +88,7 @@ def values(bench: Bench, points: Sequence[float]) -> Points:
 
 
 def callers(bench: Bench, points: Sequence[float]) -> Points:
-    """Callers in one SDK session, or in as many as there are generators."""
+    """Measures each number of callers, which share one SDK session for each generator."""
     for count in points:
         load = Load("put", "", callers=int(count), fill=True)
         with bench.ours() as side:
@@ -96,7 +96,7 @@ def callers(bench: Bench, points: Sequence[float]) -> Points:
 
 
 def hot(bench: Bench, points: Sequence[float]) -> Points:
-    """A share of all reads goes to one key, the rest evenly to the others. Open loop with 95 % reads."""
+    """Measures an open loop with 95 % reads, of which each point's percentage goes to one key."""
     for percent in points:
         load = Load("mixed", "", keys=KEYS, value_bytes=VALUE_BYTES, rate=HOT_RATE, hot=percent / 100)
         load = replace(load, seconds=2 * bench.seconds, warmup=bench.warmup, fill=True)

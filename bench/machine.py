@@ -1,4 +1,4 @@
-"""Describes the environment of a measurement: machine, versions, commit. Has no host name or path."""
+"""Describes the machine, versions and commit of a measurement, without host names or paths."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ OURS = ("grpcio", "protobuf", "uvloop", "pysyncobj")
 
 
 def asked(*command: str) -> str:
-    """The output of a command; empty if it is not installed."""
+    """Returns the output of a command, or an empty string if it is not installed."""
     if shutil.which(command[0]) is None:
         return ""
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT).stdout.strip()
 
 
 def first_version(text: str) -> str:
-    """The first version number in a text; empty if there is none."""
+    """Returns the first version number in a text, or an empty string if there is none."""
     found = re.search(r"\d+\.\d+(\.\d+)?", text)
     return found.group() if found else ""
 
 
 def etcd_version() -> str:
-    """The version that go.mod names, so that it is known without a build."""
+    """Returns the version of etcd that go.mod names, which is known without a build."""
     requirements = (go_driver.SOURCES / "go.mod").read_text()
     return first_version(requirements.partition(f"{go_driver.ETCD_MODULE} v")[2])
 
 
 def etcd() -> str:
-    """Its name with its version, as it stands beside a figure."""
+    """Returns etcd's name and version, as a label for results."""
     return f"etcd {etcd_version()}"
 
 
 def versions() -> dict[str, str]:
-    """The versions of all programs; empty: not installed."""
+    """Returns the version of each program, or an empty string for one that is not installed."""
     return {
         # Two builds of one version can differ in speed by 20 %.
         "python": f"{platform.python_version()} (built {platform.python_build()[1]})",
@@ -53,7 +53,6 @@ def versions() -> dict[str, str]:
 
 
 def processor() -> str:
-    """The name of the processor."""
     for line in Path("/proc/cpuinfo").read_text().splitlines():
         if line.startswith("model name"):
             return line.partition(":")[2].strip()
@@ -61,7 +60,7 @@ def processor() -> str:
 
 
 def filesystem(folder: Path) -> str:
-    """The type of a folder's file system; fsync has no effect on tmpfs."""
+    """Returns the type of a folder's file system, which matters because fsync has no effect on tmpfs."""
     where, kind = "", ""
     for line in Path("/proc/mounts").read_text().splitlines():
         _, mount, fs, *_ = line.split()
@@ -72,7 +71,7 @@ def filesystem(folder: Path) -> str:
 
 
 def machine(folder: Path) -> dict[str, object]:
-    """The properties of the machine that affect the figures."""
+    """Returns the properties of the machine that affect the results."""
     memory = re.search(r"MemTotal:\s+(\d+)", Path("/proc/meminfo").read_text())
     return {
         "processor": processor(),
@@ -85,7 +84,7 @@ def machine(folder: Path) -> dict[str, object]:
 
 
 def commit() -> str:
-    """The current commit, marked if files differ from it."""
+    """Returns the current commit, marked if files differ from it."""
     said = asked("git", "rev-parse", "--short=12", "HEAD")
     changed = asked("git", "status", "--porcelain")
     return f"{said}{' with changes' if changed else ''}"

@@ -29,9 +29,15 @@ KEY_FORM = "key/{:012d}"
 KEY_BYTES = 16
 BUDGET_BYTES = 1 << 30
 RATE = 3_000.0
-"""Half of them are puts. This is far below the limit, because waiting for a core would look like a stall."""
+"""The requests per second, of which half are puts.
+
+This is far below the limit, because waiting for a core would look like a stall.
+"""
 FILLER_RATE, FILLER_BYTES = 200.0, 16_384
-"""A snapshot is due every 64 MiB of log entries: these few large puts trigger one about every 20 s."""
+"""The rate and size of large puts that trigger a snapshot about every 20 s.
+
+A snapshot is due every 64 MiB of log entries.
+"""
 LOAD_S = 90.0
 WORST = 5
 """The number of stalls per node that are reported in detail."""
@@ -42,7 +48,7 @@ COUNTED_IN = "history (at most 32 MiB, the default), log in memory ({} MB now) a
 
 
 def million(bench: Bench, rows: Iterable[str]) -> list[RowResult]:
-    """Measures the given rows."""
+    """Fills a cluster with a million keys, and measures the given rows on it."""
     wanted = set(rows)
     keys = int(KEYS * bench.scale)
     load = Load("lget", "", keys=keys, key_form=KEY_FORM, seconds=0.1, warmup=0)
@@ -60,7 +66,7 @@ def million(bench: Bench, rows: Iterable[str]) -> list[RowResult]:
 
 
 def memory(side: Holdfast, keys: int, empty: list[int]) -> RowResult:
-    """The memory of each replica, after its work is done and it has returned free memory."""
+    """Measures each replica's memory, after its work is done and it has returned free memory."""
     side.come_to_rest()
     wait(TRIM_EVERY_S + CALM_S)
     full = [rss_bytes(node.pid) for node in side.nodes]
@@ -87,7 +93,7 @@ def memory(side: Holdfast, keys: int, empty: list[int]) -> RowResult:
 
 
 def snapshot_stall(bench: Bench, side: Holdfast, load: Load) -> RowResult:
-    """The longest stall of a node's event loop during a snapshot under load, and without one."""
+    """Measures the longest stall of a node's event loop under load, with and without a snapshot."""
     before = side.snapshots()
     seen: list[list[tuple[float, bool]]] = [[] for _ in side.nodes]
     seconds = LOAD_S * bench.scale
@@ -116,7 +122,7 @@ def snapshot_stall(bench: Bench, side: Holdfast, load: Load) -> RowResult:
 
 
 def loads_of_stall(load: Load) -> list[Load]:
-    """Requests over all keys, and a few large puts that trigger snapshots."""
+    """Returns a load over all keys, and one of a few large puts that trigger snapshots."""
     few = replace(load, kind="mixed", reads=0.0, rate=FILLER_RATE, keys=256, value_bytes=FILLER_BYTES)
     return [replace(load, kind="mixed", reads=0.5, rate=RATE), replace(few, key_form="filler/{:012d}")]
 

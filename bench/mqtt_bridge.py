@@ -1,4 +1,4 @@
-"""What a report costs the MQTT bridge: `python -m bench.mqtt_bridge`. It needs Mosquitto.
+"""Measures what a report costs the MQTT bridge: `python -m bench.mqtt_bridge`. It needs Mosquitto.
 
 Each device has 20 settings, reports them all, and changes one further field in each report, with QoS 1 and a
 token. One connection without TLS sends for all devices, keeps 500 reports under way, and gets the answers.
@@ -62,7 +62,7 @@ class Side:
                 )
 
     async def measure(self, devices: int, reports: int) -> tuple[float, float, float]:
-        """Reports a second, and ms of CPU for each: of the worker, and of all nodes."""
+        """Returns the reports per second, and the worker's and the nodes' CPU time per report in ms."""
         link, turns = Connection(Broker(HOST, self._broker.port), "fleet"), asyncio.Semaphore(UNDER_WAY)
 
         def receive(message: Message) -> None:

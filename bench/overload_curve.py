@@ -1,4 +1,4 @@
-"""Overload: goodput, refusals, memory, leader changes, and the time until the cluster works normally again.
+"""Measures goodput, refusals, memory and leader changes under overload, and the time to recover.
 
 The peak is the rate of a closed loop of the same clients (flood.py). Then the clients send one, two and three
 times as much in an open loop, and give up after a second. A few other requests, sent by the SDK, show how
@@ -66,13 +66,13 @@ async def probe(endpoints: str, seconds: float) -> list[Probe]:
 
 
 def p90_ms(probes: Sequence[Probe]) -> float:
-    """The p90 of a window. A failed request counts with the whole timeout."""
+    """Returns the p90 latency of the probes. A failed request counts with the whole timeout."""
     took = sorted(each.took if each.good else PATIENCE_S for each in probes)
     return percentiles.at(took, 90) * 1e3 if took else 0.0
 
 
 def recovered_after(probes: Sequence[Probe], ended: float, normal_ms: float) -> float:
-    """The time from `ended` to the end of the last window that was not normal; 0: all were."""
+    """Returns the time from `ended` to the end of the last abnormal window, or 0 if all were normal."""
     last = 0.0
     for probe in probes:
         window = int((probe.asked - ended) / WINDOW_S)
@@ -85,7 +85,7 @@ def recovered_after(probes: Sequence[Probe], ended: float, normal_ms: float) -> 
 
 
 def overload(bench: Bench, points: Sequence[float]) -> Points:
-    """points: multiples of the peak rate."""
+    """Measures an overload at each multiple of the peak rate in `points`."""
     for times in points:
         with bench.ours() as side:
             flood(side, 0.0, bench.warmup)
@@ -94,7 +94,7 @@ def overload(bench: Bench, points: Sequence[float]) -> Points:
 
 
 def flood(side: Holdfast, rate: float, seconds: float, meanwhile: Callable[[], None] = lambda: None) -> Said:
-    """The result of one run of flood.py."""
+    """Runs flood.py once, and returns its report."""
     asked = Asked(side.cluster.leader().address, rate, seconds, int(PATIENCE_S * 1000))
     generator = Generator([sys.executable, "-m", "bench.flood", asked.text()], os.environ)
     try:
@@ -138,7 +138,7 @@ def overloaded(bench: Bench, side: Holdfast, peak: float, times: float) -> Figur
 
 
 def refusals(said: Said) -> Figures:
-    """How requests failed: the reasons, the delay of refusals, and the number of unsent requests."""
+    """Summarizes how requests failed: the reasons, the delay of refusals, and the unsent requests."""
     refused = said["refused_ms"]
     return {
         **{f"errors_{reason.lower()}": count for reason, count in said["reasons"].items()},

@@ -35,7 +35,7 @@ VALUE = bytes(256)
 
 
 async def burst_process(endpoints: str, loads: str) -> None:
-    """For each line on stdin, CALLERS read the key at the next whole second."""
+    """Reads the key with `CALLERS` callers at the time that each line on stdin gives."""
 
     async def load(_: str) -> str:
         Path(loads, f"{os.getpid()}-{time.time_ns()}").touch()  # noqa: ASYNC240

@@ -18,14 +18,14 @@ POINTS = (50.0, 75.0, 90.0, 95.0, 99.0, 99.5, 99.9)
 
 
 def at(ordered: Sequence[float], percent: float) -> float:
-    """The smallest sample that is not exceeded by `percent` of all (nearest rank). `ordered` ascends."""
+    """Returns a percentile of sorted samples, by the nearest-rank method."""
     assert ordered, "no samples"
     assert 0 <= percent <= 100
     return ordered[max(0, math.ceil(len(ordered) * percent / 100) - 1)]
 
 
 def summary_ms(ordered: Sequence[float], points: Iterable[float] = POINTS) -> dict[str, float]:
-    """{"p50": milliseconds, ..., "max": ...} from ascending seconds; empty without samples."""
+    """Converts sorted seconds to {"p50": ms, ..., "max": ms}, which is empty without samples."""
     if not ordered:
         return {}
     return {
@@ -35,19 +35,19 @@ def summary_ms(ordered: Sequence[float], points: Iterable[float] = POINTS) -> di
 
 
 def percent_of(name: str) -> float:
-    """99.9 of "p99.9"; 100 of "max"."""
+    """Returns the percentage in a name, such as 99.9 for "p99.9" and 100 for "max"."""
     return 100.0 if name == "max" else float(name.removeprefix("p"))
 
 
 def medians(summaries: Iterable[Mapping[str, float]]) -> dict[str, float]:
-    """The median of each percentile over several rounds, without those that some round lacks."""
+    """Returns the median of each percentile over several rounds, omitting any that a round lacks."""
     kept = [summary for summary in summaries if summary]
     names = [name for name in (kept[0] if kept else ()) if all(name in summary for summary in kept)]
     return {name: median(summary[name] for summary in kept) for name in names}
 
 
 def read(paths: Iterable[Path]) -> array[float]:
-    """All samples of the files, ascending. The files contain seconds as float64, from `write` or goload."""
+    """Reads and sorts the samples of these files, which hold seconds as float64."""
     together = array("d")
     for path in paths:
         together.frombytes(path.read_bytes())
@@ -55,5 +55,4 @@ def read(paths: Iterable[Path]) -> array[float]:
 
 
 def write(samples: array[float], path: Path) -> None:
-    """Writes samples to a file."""
     path.write_bytes(samples.tobytes())

@@ -23,7 +23,7 @@ def label_plainly(axis: Axis) -> None:
 
 
 def lines(axes: Axes, series: Mapping[str, Sequence[tuple[float, float]]], **labels: str) -> None:
-    """Draws a line for each series, on two logarithmic axes. labels: title, xlabel and ylabel."""
+    """Draws a line for each series on two logarithmic axes, with the title and axis labels in `labels`."""
     axes.set(xscale="log", yscale="log", **labels)
     for name, points in series.items():
         axes.plot(*zip(*points, strict=True), marker="o", markersize=4, label=name)
@@ -36,7 +36,7 @@ def lines(axes: Axes, series: Mapping[str, Sequence[tuple[float, float]]], **lab
 
 
 def as_svg(figure: Figure) -> str:
-    """The figure as SVG. Text stays text, and the same figure gives the same bytes."""
+    """Renders a figure as SVG. Text stays text, and the same figure gives the same bytes."""
     out = io.StringIO()
     with mpl.rc_context({"svg.fonttype": "none", "svg.hashsalt": "holdfast"}):
         figure.savefig(out, format="svg", metadata={"Date": None})

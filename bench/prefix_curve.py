@@ -31,7 +31,7 @@ VALUE_BYTES = 1 << 20
 CALLS_A_CONNECTION = 500
 READERS = 1000
 IDLE_S = 16.0
-"""A multiple of the time between heartbeats."""
+"""The duration of the idle measurement, which is a multiple of the time between heartbeats."""
 FURTHER_VALUES = 5
 STALL_S = 6.0
 WITHIN_S = 300
@@ -52,7 +52,7 @@ class Gateway(RawClient):
         super()._take(response, kind, flags, b"" if kind == raw_http2.DATA else payload)
 
     def count(self, size_bytes: int) -> int:
-        """Of the calls that have got this much."""
+        """Returns the number of calls that have received at least `size_bytes`."""
         return sum(size >= size_bytes for size in self.sizes.values())
 
     def ended(self) -> list[Response]:
@@ -78,7 +78,7 @@ def prefixes(bench: Bench, points: Sequence[float]) -> Points:
 
 
 async def _opened(stack: ExitStack, node: NodeProcess, names: Sequence[str], window: int) -> list[Gateway]:
-    """Calls that have had their first response, or were refused."""
+    """Opens a watch on each prefix, and returns the gateways once each has a response or was refused."""
     gateways = []
     for low in range(0, len(names), CALLS_A_CONNECTION):
         gateways.append(gateway := await Gateway.connect(node.address, raw_http2.preface(window)))

@@ -47,7 +47,7 @@ class Collections:
 
 
 async def look(place: Path) -> None:
-    """Measures until it is cancelled."""
+    """Appends the event loop's stalls to a file until it is cancelled."""
     statistics = os.open(f"/proc/self/task/{threading.get_native_id()}/schedstat", os.O_RDONLY)
     collections = Collections()
     with place.open("a", buffering=1) as told:
@@ -66,7 +66,7 @@ async def look(place: Path) -> None:
 
 
 def scheduled(statistics: int) -> tuple[float, float]:
-    """How long this thread has run, and how long it has waited for a core, in seconds."""
+    """Returns how many seconds this thread has run, and how many it has waited for a core."""
     ran_ns, waited_ns, _ = os.pread(statistics, 64, 0).split()
     return int(ran_ns) / 1e9, int(waited_ns) / 1e9
 

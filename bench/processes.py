@@ -16,23 +16,21 @@ PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 def cpu_seconds(pid: int) -> float:
-    """The CPU time of a process so far: user and system, all threads, without its child processes."""
+    """Returns the user and system CPU time of all threads of a process, without its children."""
     return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3); /proc counts only in steps of 10 ms
 
 
 def children(pid: int) -> list[int]:
-    """The processes that a process has started."""
+    """Returns the ids of a process's children."""
     found = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
     return [*map(int, found.stdout.split())]
 
 
 def rss_bytes(pid: int) -> int:
-    """The resident memory of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
 
 
 def peak_rss_bytes(pid: int) -> int:
-    """The maximum resident memory of a process."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) * 1024
@@ -66,5 +64,5 @@ class CpuMeter:
         self._before = {name: cpu_seconds(pid) for name, pid in self._pids.items()}
 
     def seconds(self) -> dict[str, float]:
-        """The CPU time since `start`, by name."""
+        """Returns the CPU time of each process since `start`, by name."""
         return {name: cpu_seconds(pid) - self._before[name] for name, pid in self._pids.items()}

@@ -1,4 +1,4 @@
-"""Where the CPU of a row goes: `python -m bench.profile put-256 standard-c256`. Needs py-spy.
+"""Shows where the CPU time of a row goes: `python -m bench.profile put-256`. It needs py-spy.
 
 Prints the share of each folder and function, without the functions that it calls: in all nodes together, and
 in the SDK. A system call counts for its caller.
@@ -26,7 +26,7 @@ FOLDER = re.compile(r"\((holdfast\w*/\w+|\w+)")
 
 
 def setting(row: str) -> tuple[Setup | earlier.SdkSetup, Load | GoLoad]:
-    """The cluster and the load of a row."""
+    """Returns the cluster setup and the load of a row, or exits if the row is unknown."""
     for setup, loads in earlier.LOADS.items():
         if row in loads:
             return setup, loads[row]

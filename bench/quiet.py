@@ -1,4 +1,4 @@
-"""Waiting: for the end of a measurement, or until the machine is idle."""
+"""The one place where benchmarks may sleep in a thread."""
 
 from __future__ import annotations
 
@@ -6,5 +6,4 @@ import time
 
 
 def wait(seconds: float) -> None:
-    """Blocks for some seconds."""
     time.sleep(seconds)

@@ -21,7 +21,10 @@ BATCH = 100
 
 @dataclass(frozen=True, slots=True)
 class Pairing:
-    """A row: the kind of our load, and etcd's load. by_latency: the main figure is p50, not the rate."""
+    """A row that pairs a load of the SDK with one of etcd.
+
+    With `by_latency`, its main result is p50 instead of the rate.
+    """
 
     kind: str
     of_etcd: GoLoad
@@ -41,11 +44,11 @@ PAIRINGS = {
     "put-256": Pairing("put", GoLoad("etcd", MANY, put_share=1)),
     "batch-put-100": Pairing("batch", GoLoad("etcd", BATCHERS, put_share=1, batch=BATCH)),
 }
-"""Reads come first, so that the snapshots that writes cause do not disturb them."""
+"""The rows by name. Reads come first, so that the snapshots that writes cause do not disturb them."""
 
 
 def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """The rows of a round share its clusters. Without etcd, Holdfast alone runs one round."""
+    """Measures the rows beside etcd on shared clusters. Without etcd, Holdfast alone runs one round."""
     chosen = {row: entries(row) for row in PAIRINGS if row in rows}
     skipped = ""
     try:
@@ -57,7 +60,10 @@ def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
 
 
 def entries(row: str) -> Row:
-    """Session gets are also compared with linearizable ones on the same cluster."""
+    """Returns the loads that take turns in a row.
+
+    Session gets are also compared with linearizable ones on the same cluster.
+    """
     pairing = PAIRINGS[row]
     both = {"Holdfast": Entry("Holdfast", pairing.load), "etcd": Entry("etcd", pairing.of_etcd)}
     return {"linearizable": Entry("Holdfast", PAIRINGS["lget-256"].load), **both} if row == SESSIONS else both
@@ -80,7 +86,7 @@ def paired(row: str, runs: Runs, skipped: str) -> RowResult:
 
 
 def prefixed(prefix: str, runs: list[Run]) -> dict[str, float]:
-    """CPU time of a peer's run. The prefix separates its generator from ours."""
+    """Returns the CPU times of a peer's runs, with a prefix that tells its generator from ours."""
     return {
         name if name.startswith("etcd") else prefix + name: us
         for name, us in cpu_medians([run.cpu_us for run in runs]).items()
@@ -88,12 +94,12 @@ def prefixed(prefix: str, runs: list[Run]) -> dict[str, float]:
 
 
 def latencies(sides: dict[str, list[Run]]) -> dict[str, dict[str, float]]:
-    """The medians of the percentiles, for each side that ran."""
+    """Returns the medians of the latency percentiles, for each side that ran."""
     return {name: percentiles.medians(run.points for run in runs) for name, runs in sides.items() if runs}
 
 
 def notes(runs: list[Run], who: str) -> list[str]:
-    """What went wrong in these runs."""
+    """Returns warnings about failed requests and elections in these runs."""
     made = []
     if failed := [run for run in runs if run.errors]:
         made.append(f"{who}: {sum(run.errors for run in failed)} requests failed: {failed[-1].last_error}")
@@ -103,7 +109,7 @@ def notes(runs: list[Run], who: str) -> list[str]:
 
 
 def sessions(row: str, runs: Runs, skipped: str) -> RowResult:
-    """Session gets, compared with linearizable gets on the same cluster and etcd's serializable ones."""
+    """Compares session gets with linearizable gets on the same cluster and etcd's serializable ones."""
     session, linearizable, others = runs["Holdfast"], runs["linearizable"], runs["etcd"]
     mine, peer = "our lget-256", f"{etcd()}, serializable"
     leaders = "leader's CPU against our lget-256"

@@ -33,7 +33,10 @@ def frame(kind: int, flags: int = 0, stream: int = 0, payload: bytes = b"") -> b
 
 
 def preface(window: int = WINDOW_MAX) -> bytes:
-    """window: of each stream. The node's header table is off, so that each block can be decoded alone."""
+    """Builds the connection preface, with `window` bytes for each stream.
+
+    It turns the node's header table off, so that each block can be decoded alone.
+    """
     settings = frame(SETTINGS, payload=struct.pack(">HIHI", 1, 0, 4, window))
     return MAGIC + settings + grant(0, WINDOW_MAX - _FIRST_WINDOW)
 
@@ -47,7 +50,7 @@ def reset(stream: int) -> bytes:
 
 
 def message(data: bytes, flag: int = 0) -> bytes:
-    """With the prefix of gRPC. flag 1: it is compressed."""
+    """Adds gRPC's length prefix to a message. A `flag` of 1 marks it as compressed."""
     return bytes([flag]) + len(data).to_bytes(4) + data
 
 
@@ -56,18 +59,18 @@ def get_of(key: bytes) -> bytes:
 
 
 def block(fields: Mapping[str, str | bytes | None]) -> bytes:
-    """Header fields as literals of HPACK. Those that are None are left out."""
+    """Encodes header fields as HPACK literals, leaving out those whose value is None."""
     return b"".join(b"\0" + _text(name) + _text(value) for name, value in fields.items() if value is not None)
 
 
 def call_block(path: str, more: Mapping[str, str | bytes | None] | None = None) -> bytes:
-    """The headers of a gRPC call, with changes from `more`."""
+    """Encodes the headers of a gRPC call, with changes from `more`."""
     pseudo = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "node"}
     return block({**pseudo, "content-type": "application/grpc", **(more or {})})
 
 
 def headers(stream: int, fields: bytes) -> bytes:
-    """A header block, in as many frames as it needs."""
+    """Splits a header block into HEADERS and CONTINUATION frames."""
     return b"".join(
         frame(CONTINUATION if at else HEADERS, END_HEADERS * is_last, stream, part)
         for at, part, is_last in _parts(fields)
@@ -75,7 +78,7 @@ def headers(stream: int, fields: bytes) -> bytes:
 
 
 def data(stream: int, body: bytes, *, ends: bool = True) -> bytes:
-    """A body, in as many frames as it needs."""
+    """Splits a body into DATA frames."""
     return b"".join(frame(DATA, ends and is_last, stream, part) for _, part, is_last in _parts(body))
 
 
@@ -103,7 +106,7 @@ class Goaway(NamedTuple):
 
 @dataclass(slots=True)
 class Response:
-    """What has come on one stream. reset: the code of its RST_STREAM."""
+    """Everything that was received on one stream, including the error code of a RST_STREAM."""
 
     blocks: list[bytes] = field(default_factory=list)
     body: bytearray = field(default_factory=bytearray)
@@ -113,7 +116,7 @@ class Response:
 
     @property
     def fields(self) -> dict[str, str]:
-        """Headers and trailers. A client of ngh2 decodes them."""
+        """The decoded headers and trailers."""
         decoder: Any = ngh2.Connection(ngh2.Role.CLIENT)
         decoder.initiate_connection()
         decoder.send_request([(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/"), (b"host", b"a")])
@@ -129,13 +132,13 @@ class Response:
 
 
 class RawClient(asyncio.Protocol):
-    """See the module docstring.
+    """An HTTP/2 connection that sends arbitrary bytes and records what the node sends back.
 
     Attributes:
-        answers: whether it answers pings and settings.
-        name: its own host and port.
-        notices: the kinds of the node's pings and GOAWAYs, in their order.
-        unparsed: bytes that are no whole frame.
+        answers: Whether the client acknowledges pings and settings.
+        name: The client's own host and port.
+        notices: The frame types of the node's pings and GOAWAYs, in the order of their arrival.
+        unparsed: The received bytes that do not yet form a whole frame.
     """
 
     def __init__(self) -> None:
@@ -193,7 +196,7 @@ class RawClient(asyncio.Protocol):
         return self.responses[number]
 
     async def settle(self) -> None:
-        """Returns when the node has read what was sent, and what it had to send by then has come."""
+        """Waits until the node has read all that was sent, and its output so far has arrived."""
         for _ in range(2):  # the answer to a ping overtakes other output
             before = self._pongs
             self.send(frame(PING, payload=bytes(8)))

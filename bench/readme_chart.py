@@ -25,7 +25,7 @@ from bench.standard_rows import ROWS, STANDARD, Variant, beside_redis
 DOCS = Path(__file__).parents[1] / "docs"
 TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.*\n)+")
 COLOURS = ("#2f6fdb", "#7d8590", "#c5cad1")
-"""Of Holdfast, etcd and Redis."""
+"""The colours of Holdfast, etcd and Redis."""
 COLUMNS = 3
 TAIL_LATENCY = ("standard-r1000", "p99")
 """The one figure that is published besides the main figure of each row."""
@@ -59,14 +59,14 @@ class Line(NamedTuple):
 
 
 class Results(NamedTuple):
-    """systems: the names of Holdfast, etcd and Redis, the peers with their versions."""
+    """The lines to publish, and the names of the three systems with the peers' versions."""
 
     systems: list[str]
     lines: list[Line]
 
 
 def read(documents: Sequence[Mapping[str, Any]]) -> Results:
-    """documents: result files. Raises ValueError if they would give an incomplete or mixed picture."""
+    """Merges parsed result files. Raises ValueError if rows are missing or the peers' versions differ."""
     systems = ["Holdfast"]
     for peer in ("etcd", "Redis"):
         versions = sorted({document["versions"][peer.lower()] or "missing" for document in documents})
@@ -117,7 +117,7 @@ def _cells(line: Line) -> list[str]:
 
 
 def drawn(results: Results) -> Figure:
-    """A panel for each figure. It has a white background, so it is readable on a dark page too."""
+    """Draws a panel for each standard result, on white so that it is readable on a dark page too."""
     lines = sorted((line for line in results.lines if line.row in STANDARD), key=lambda line: line.is_rate)
     rows = math.ceil(len(lines) / COLUMNS)
     figure = Figure(figsize=(10, 1.2 + 1.35 * rows), layout="constrained", facecolor="white")

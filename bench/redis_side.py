@@ -1,4 +1,4 @@
-"""Redis for orientation: one process, without disk or replicas.
+"""Runs Redis as a point of reference: one process, without disk or replicas.
 
 The comparison is not equal, because this Redis promises nothing when it fails. It shows what replication and
 durability cost, and the speed of compiled code.
@@ -45,7 +45,7 @@ class Redis:
         return [self._process.pid]
 
     def terms(self) -> dict[str, float]:
-        """None: it has no elections."""
+        """Returns no terms, because Redis has no elections."""
         return {}
 
     def driven(self, load: GoLoad, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:

@@ -102,13 +102,13 @@ class Load:
         self.added[number] += 1
 
     def longest(self, began: float, ended: float) -> float:
-        """The longest duration of a write that overlaps this time, in seconds."""
+        """Returns the seconds that the slowest write took, among those that overlap this period."""
         spans = (w for w in self.writes if w.ended >= began and w.began <= ended)
         return max((w.ended - w.began for w in spans), default=0.0)
 
 
 def counter(keys: int, number: int) -> str:
-    """The key of a counter. Counters are spread evenly, so that every part of a split has some."""
+    """Returns the key of a counter. Counters are spread evenly, so that every part of a split has some."""
     return f"key/{number * keys // COUNTERS:09d}/count"
 
 
@@ -216,7 +216,6 @@ def _figures(seconds: list[float]) -> dict[str, float]:
 
 
 def main() -> None:
-    """Entry point."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,7 +1,4 @@
-"""The result of a row: its main figure, further figures, and CPU time by process.
-
-Pure: it converts the rounds of both sides to what is printed and written.
-"""
+"""Turns the rounds of a row into its result, for printing and for JSON files."""
 
 from __future__ import annotations
 
@@ -18,9 +15,11 @@ HEADLINE = ("what", "unit", "ours", "min", "max", "peer_name", "peer", "ratio")
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """One figure of a row. Without a peer, peer, ratio and pairs are None.
+    """One metric of a row. Without a peer, `peer`, `ratio` and `pairs` are None.
 
-    pairs: the ratios of the rounds. Their median is published, because one disturbed round does not move it.
+    Attributes:
+        pairs: The ratios of the rounds. Their median is published, because one disturbed round does not move
+            it.
     """
 
     what: str
@@ -54,7 +53,7 @@ class Measure:
 def measure(
     what: str, unit: str, ours: Sequence[float], theirs: Sequence[float] = (), peer_name: str = ""
 ) -> Measure:
-    """A figure from its rounds."""
+    """Summarizes the rounds of one metric, and compares them with the peer's if there are any."""
     pairs = [mine / other for mine, other in zip(ours, theirs, strict=False) if other]
     return Measure(
         what,
@@ -69,14 +68,17 @@ def measure(
 
 @dataclass(slots=True)
 class RowResult:
-    """The result of a row. The first measure is the main one. skipped: why the peer (or all) is missing."""
+    """The result of a row, whose first measure is the main one.
+
+    If the peer or the whole row could not be measured, `skipped` says why.
+    """
 
     row: str
     measures: list[Measure]
     cpu: dict[str, float] = field(default_factory=dict)
-    """Process -> microseconds of CPU time per operation."""
+    """The CPU time per operation of each process, in microseconds."""
     latency: dict[str, dict[str, float]] = field(default_factory=dict)
-    """Side -> percentiles in ms."""
+    """The latency percentiles of each side, in milliseconds."""
     notes: list[str] = field(default_factory=list)
     details: dict[str, Any] = field(default_factory=dict)
     skipped: str = ""
@@ -87,7 +89,7 @@ class RowResult:
         return f"NOT SHOWN: {self.skipped}" if self.skipped else "measured"
 
     def as_json(self) -> dict[str, Any]:
-        """The row as JSON: the main figure's fields directly, the other figures under `also`."""
+        """Returns the row as JSON, with the main measure at the top level and the others under `also`."""
         headline = self.measures[0].as_json() if self.measures else dict.fromkeys(HEADLINE)
         return {
             "row": self.row,
@@ -101,7 +103,7 @@ class RowResult:
         }
 
     def summary(self) -> str:
-        """One line with the main figure and the verdict."""
+        """Formats the main measure and the verdict as one line."""
         if not self.measures:
             return f"{self.row:<22}{self.verdict}"
         main = self.measures[0]
@@ -111,7 +113,7 @@ class RowResult:
         return f"{self.row:<22}{text}: {self.verdict}"
 
     def lines(self) -> list[str]:
-        """The lines to print."""
+        """Formats the whole result for the terminal."""
         made = [f"{self.row}: {self.verdict}"]
         for each in self.measures:
             text = f"  {each.what}: {each.ours} {each.unit}"
@@ -129,6 +131,6 @@ class RowResult:
 
 
 def cpu_medians(rounds: Sequence[Mapping[str, float]]) -> dict[str, float]:
-    """Process -> median over the rounds that have this process."""
+    """Returns each process's median CPU time, over the rounds in which it took part."""
     names = dict.fromkeys(name for each in rounds for name in each)
     return {name: spread.of([each[name] for each in rounds if name in each]).median for name in names}

@@ -1,4 +1,4 @@
-"""How Holdfast behaves as one quantity grows: `python -m bench.scale`, or `make bench SUITE=scale`.
+"""Measures how Holdfast behaves as one quantity grows: `make bench SUITE=scale`.
 
     python -m bench.scale --curves shards,callers      some curves; default: all
     python -m bench.scale --points 1,64 --curves shards    some points
@@ -41,7 +41,7 @@ from bench.spread import amount
 
 
 class Plot(NamedTuple):
-    """One chart of a curve. names: label -> name of the figure."""
+    """One chart of a curve, in which `names` maps each line's label to the metric that it shows."""
 
     title: str
     unit: str
@@ -56,7 +56,7 @@ class Curve(NamedTuple):
     run: Callable[[Bench, Sequence[float]], Points]
     plots: tuple[Plot, ...]
     grows: bool = False
-    """All points use one cluster, so they are measured in one run."""
+    """Whether all points use one growing cluster, and so must be measured in one run."""
 
 
 RATES = Plot("Rate", "operations/s", {"puts": "put_rate", "linearizable gets": "get_rate"})
@@ -164,7 +164,7 @@ CURVES: dict[str, Curve] = {
 
 
 def drawn(name: str, curve: Curve, record: Record) -> Figure:
-    """The charts of a curve, without those that have no figures."""
+    """Draws the charts of a curve, leaving out those without data."""
     found = [(plot, scale_record.series(record.points(name), plot.names)) for plot in curve.plots]
     found = [(plot, series) for plot, series in found if series]
     figure = Figure(figsize=(9, 3.2 * max(1, len(found))), layout="constrained")

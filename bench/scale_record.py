@@ -23,12 +23,12 @@ class Record:
         self._lines = parsed(path.read_text()) if path.exists() else []
 
     def left(self, curve: str, points: Iterable[float]) -> list[float]:
-        """The points of a curve that are not measured yet for this commit."""
+        """Returns the points of a curve that are not measured yet for this commit."""
         done = {x for x, _ in self.points(curve)}
         return [x for x in points if x not in done]
 
     def points(self, curve: str) -> list[tuple[float, Figures]]:
-        """The measured points of a curve, ascending. If one was measured twice, the later result counts."""
+        """Returns the measured points of a curve in ascending order, each with its latest result."""
         found = {
             line["x"]: line["figures"]
             for line in self._lines
@@ -46,7 +46,7 @@ class Record:
 
 
 def parsed(text: str) -> list[dict[str, Any]]:
-    """The lines of a record, without incomplete ones."""
+    """Parses the lines of a record, skipping incomplete ones."""
     made = []
     for line in text.splitlines():
         try:
@@ -59,7 +59,7 @@ def parsed(text: str) -> list[dict[str, Any]]:
 def series(
     points: Sequence[tuple[float, Figures]], names: Mapping[str, str]
 ) -> dict[str, list[tuple[float, float]]]:
-    """Label -> (x, figure) for a chart, without missing figures and those that are not positive."""
+    """Returns the (x, y) points for each label of a chart, without missing or non-positive values."""
     made = {}
     for shown, name in names.items():
         found = [(x, figures[name]) for x, figures in points if figures.get(name, 0) > 0]

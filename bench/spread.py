@@ -30,12 +30,12 @@ class Spread(NamedTuple):
 
 
 def of(rounds: Sequence[float]) -> Spread:
-    """The spread of one or more rounds."""
+    """Returns the median, minimum and maximum of one or more rounds."""
     return Spread(statistics.median(rounds), min(rounds), max(rounds))
 
 
 class Ratio(NamedTuple):
-    """noise: the factor by which the true ratio may be greater or less than the mean; None: unknown."""
+    """A mean ratio, and the factor by which the true ratio may differ from it (None if unknown)."""
 
     mean: float
     noise: float | None
@@ -49,7 +49,7 @@ class Ratio(NamedTuple):
         return self.mean * (self.noise or 1)
 
     def may_be(self, value: float) -> bool:
-        """Whether the difference from a value is within the noise. Any is, if the noise is unknown."""
+        """Returns whether a value is within the confidence interval, or True if the noise is unknown."""
         return self.noise is None or self.least <= value <= self.greatest
 
     def with_noise(self) -> str:
@@ -63,7 +63,10 @@ class Ratio(NamedTuple):
 
 
 def of_ratios(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
-    """Ours / theirs, round by round. Rounds without a partner, and divisions by zero, are left out."""
+    """Returns the mean of ours / theirs over the rounds, with its noise.
+
+    Rounds without a partner, and divisions by zero, are left out.
+    """
     ratios = [mine / other for mine, other in zip(ours, theirs, strict=False) if other]
     if len(ratios) == 1 or min(ratios) <= 0:
         return Ratio(statistics.mean(ratios), None)
@@ -72,19 +75,22 @@ def of_ratios(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
 
 
 def t_95(rounds: int) -> float:
-    """Beyond the table an approximation, which is at most 0.5 % too great."""
+    """Returns Student's t for a 95 % interval.
+
+    Beyond the table it uses an approximation, which is at most 0.5 % too large.
+    """
     return T_95[rounds - 2] if rounds - 2 < len(T_95) else 1.96 + 2.7 / (rounds - 1)
 
 
 def shown(figure: float) -> str:
-    """A figure with three significant digits and separated thousands."""
+    """Formats a number with three significant digits, or from 100 on as a whole number."""
     if figure == 0 or abs(figure) >= 100:
         return f"{figure:,.0f}".replace(",", " ")
     return f"{figure:.3g}"
 
 
 def amount(figure: float) -> str:
-    """1500000 as 1.5M."""
+    """Abbreviates a number, such as 1500000 to 1.5M."""
     for size, letter in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
         if figure >= size:
             return f"{figure / size:g}{letter}"

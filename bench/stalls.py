@@ -1,4 +1,4 @@
-"""The stalls that a node recorded, and which of them happened during a snapshot. Pure."""
+"""Parses the stalls that a node recorded, and finds those that happened during a snapshot."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 
 class Stall(NamedTuple):
-    """The event loop was late by `seconds` at `ended`.
+    """A delay of the event loop that lasted `seconds`, until the time `ended`.
 
     Attributes:
-        ran: how long its thread ran in that time.
-        without_core: how long the thread was ready but had no core.
-        collected: how long garbage collections took.
+        ran: How long the loop's thread ran during the delay.
+        without_core: How long the thread was ready but had no core.
+        collected: How long garbage collections took.
     """
 
     ended: float
@@ -32,8 +32,6 @@ class Stall(NamedTuple):
 
 
 class Span(NamedTuple):
-    """A time span."""
-
     began: float
     ended: float
 
@@ -49,22 +47,22 @@ def parsed(text: str) -> list[Stall]:
 
 
 def within(stalls: Iterable[Stall], spans: Sequence[Span]) -> list[Stall]:
-    """The stalls that overlap one of the spans."""
+    """Returns the stalls that overlap one of the spans."""
     return [s for s in stalls if any(s.began <= span.ended and s.ended >= span.began for span in spans)]
 
 
 def longest_ms(stalls: Iterable[Stall]) -> float:
-    """The longest stall; 0 if there is none."""
+    """Returns the duration of the longest stall, or 0 if there is none."""
     return max((stall.seconds for stall in stalls), default=0.0) * 1e3
 
 
 def longest_own_ms(stalls: Iterable[Stall]) -> float:
-    """The longest stall if the thread had always had a core."""
+    """Returns the duration of the longest stall, not counting waits for a core."""
     return max((stall.own for stall in stalls), default=0.0) * 1e3
 
 
 def worst(stalls: Iterable[Stall], count: int) -> list[dict[str, float]]:
-    """The longest stalls in ms, with their parts."""
+    """Returns the `count` longest stalls in ms, each broken down by cause."""
     longest = sorted(stalls, key=lambda stall: stall.seconds, reverse=True)[:count]
     return [
         {
@@ -78,7 +76,7 @@ def worst(stalls: Iterable[Stall], count: int) -> list[dict[str, float]]:
 
 
 def joined(moments: Sequence[tuple[float, bool]], slack: float) -> list[Span]:
-    """The spans in which a polled condition held, extended by `slack` at both ends."""
+    """Returns the spans in which a polled condition held, extended by `slack` at both ends."""
     spans: list[Span] = []
     began: float | None = None
     for moment, holds in moments:

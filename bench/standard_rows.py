@@ -60,7 +60,7 @@ LOADS = {
     "r1000p": Calls(rate=1000, put_share=1),
     "c256p": Calls(MANY, put_share=1),
 }
-"""Many puts come last, so that the snapshots that they cause do not disturb the other loads."""
+"""The loads by name. Puts come last, so that their snapshots do not disturb the other loads."""
 
 
 class Variant(NamedTuple):
@@ -74,7 +74,7 @@ class Variant(NamedTuple):
 
 
 class StandardRow(NamedTuple):
-    """load: its name in LOADS."""
+    """A row of the standard load, given by a variant and the name of a load in `LOADS`."""
 
     variant: Variant
     load: str
@@ -89,7 +89,7 @@ class StandardRow(NamedTuple):
 
     @property
     def plain(self) -> Variant | None:
-        """What a secured row is compared with. None: the row is compared with etcd."""
+        """The unsecured variant that a secured row is compared with, or None for other rows."""
         setup = self.variant.setup
         return self.variant._replace(setup=setup._replace(is_secured=False)) if setup.is_secured else None
 
@@ -124,7 +124,7 @@ def in_order_of_loads(rows: Sequence[str]) -> list[str]:
 
 
 def entries(rows: Sequence[str]) -> dict[str, dict[str, Entry]]:
-    """For each load, what takes turns in it: the rows, and what they are compared with."""
+    """Returns the entries that take turns under each load: the rows and their baselines."""
     made: dict[str, dict[str, Entry]] = {}
     for row in (ROWS[name] for name in in_order_of_loads(rows)):
         of_load = made.setdefault(row.load, {})
@@ -138,7 +138,7 @@ def entries(rows: Sequence[str]) -> dict[str, dict[str, Entry]]:
 
 
 def beside_peers(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """The rows of a round share its clusters. Raises PeerAbsentError if Go is missing."""
+    """Measures the rows beside their peers on shared clusters. Raises PeerAbsentError if Go is missing."""
     go_driver.built()
     loads = entries(rows)
     available: dict[str, Start] = {ETCD: bench.etcd}
@@ -172,7 +172,7 @@ FIGURES = {
     "client's CPU": Figure("us a call", lambda run: run.client_cpu_us),
     "servers' memory": Figure("MB", lambda run: run.resident_bytes / 1e6),
 }
-"""Where gets and puts are mixed, p50 and p99 are those of the gets."""
+"""The metrics of each row. Where gets and puts are mixed, p50 and p99 cover only the gets."""
 FIGURES_OF_PUTS = {
     "put p50": Figure("ms", partial(_put_ms, 50)),
     "put p99": Figure("ms", partial(_put_ms, 99)),
@@ -180,12 +180,15 @@ FIGURES_OF_PUTS = {
 
 
 def beside_redis(what: str) -> str:
-    """The name of the measure that compares a figure with Redis."""
+    """Returns the name of the measure that compares a metric with Redis."""
     return f"{what} beside Redis"
 
 
 def result(name: str, runs: Runs) -> RowResult:
-    """A row is not shown if one of its calls has failed, on any side: a quick refusal is no speed."""
+    """Builds the result of a row from its runs.
+
+    The row is not shown if a call failed on any side, because quick refusals would look like speed.
+    """
     row = ROWS[name]
     baseline = str(row.plain) if row.plain else ETCD
     sides = {"Holdfast": runs[str(row.variant)], baseline: runs[baseline]}
@@ -206,7 +209,7 @@ def result(name: str, runs: Runs) -> RowResult:
 
 
 def _measures(name: str, ours: list[Run], baseline: list[Run], redis: list[Run]) -> list[Measure]:
-    """The main figure is first: the rate if the callers keep the servers busy, otherwise p50."""
+    """Returns a row's measures, led by the rate if it has many callers and otherwise by p50."""
     row = ROWS[name]
 
     def compared(what: str, figure: Figure, theirs: list[Run], peer: str) -> Measure:

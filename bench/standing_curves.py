@@ -29,7 +29,11 @@ QUIET_S = 5.0
 
 
 def watchers(bench: Bench, points: Sequence[float]) -> Points:
-    """Each watcher has its own key, at a constant rate and while 64 callers write. Then all watch one key."""
+    """Measures each number of watchers in three phases.
+
+    Each watcher first has its own key, under a constant rate of puts and then under 64 callers. Finally, all
+    watch one key.
+    """
     for count in points:
         with bench.ours() as side:
             node = side.cluster.leader()
@@ -76,13 +80,13 @@ def phase(bench: Bench, side: Holdfast, node: NodeProcess, count: int, name: str
 
 
 def puts(bench: Bench, count: int, *, steady: bool) -> Load:
-    """Puts of other clients during the measurement. Each is an event for one watcher."""
+    """Returns the load of other clients, each of whose puts is an event for one watcher."""
     load = Load("put", "", callers=FEW, keys=count, seconds=bench.seconds, warmup=bench.warmup)
     return replace(load, kind="mixed", reads=0.0, rate=STEADY_RATE) if steady else load
 
 
 def connections(bench: Bench, points: Sequence[float]) -> Points:
-    """Idle devices on the leader's node: their cost for the node, and their effect on 64 callers."""
+    """Measures what idle connections cost the leader's node, and how they affect 64 callers."""
     for count in points:
         with bench.ours() as side:
             yield count, connected(bench, side, int(count))

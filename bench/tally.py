@@ -19,8 +19,8 @@ class Tally:
     """The results of a load.
 
     Attributes:
-        samples: the seconds of each success.
-        dropped: requests of an open loop that were never sent.
+        samples: The latency of each successful call, in seconds.
+        dropped: The number of requests of an open loop that were never sent.
     """
 
     def __init__(self) -> None:

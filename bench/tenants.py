@@ -1,4 +1,4 @@
-"""How a neighbour moves the latency of a tenant, and how well limits hold: `python -m bench.tenants`.
+"""Measures how a noisy neighbour affects a tenant, and how well limits hold: `python -m bench.tenants`.
 
 Two equal clusters run on this machine. A victim, an SDK client, puts at a steady rate into both at the same
 time. A neighbour floods one of them, in turns, and sends the other as much as the flooded one admits. So both
@@ -40,10 +40,10 @@ from bench.quiet import wait
 from tests.integration.command_line import Holdfast as Commands
 
 VICTIMS = ("default", "victim-1", "victim-2")
-"""One of them has the leader that a measurement needs."""
+"""The candidates for the victim's namespace. A measurement picks the one with a suitable leader."""
 VICTIM_PER_S = 300
 LIMITS = {100: 4000, 20_000: 400}
-"""By the size of the values."""
+"""The rate limit for each value size."""
 FLOOD_PER_S = {100: 300_000, 20_000: 8000}
 CALLERS = {"sdk": 2000, "stubs": 256}
 UNARY_LIMIT = 1000
@@ -51,11 +51,11 @@ KEYS = 1000
 SETTLE_S = 0.7
 SUM_S = 10.0
 TRIAL_S = 3.0
-"""Of the run that finds out how much a flooded cluster admits."""
+"""The duration of the run that finds out how much a flooded cluster admits."""
 
 
 async def neighbour(kind: str, asked: Asked) -> None:
-    """The process of a closed loop. It uses the protocol of generator.py."""
+    """Runs a neighbour's closed loop in this process, with the protocol of generator.py."""
     value, good = b"v" * asked.value_bytes, 0
 
     async def caller(key: bytes, end: float) -> None:
@@ -91,7 +91,10 @@ async def neighbour(kind: str, asked: Asked) -> None:
 async def victim(
     sides: list[tuple[str, str]], seconds: float, begin: Callable[[], object]
 ) -> tuple[list[list[float]], int]:
-    """Puts at random moments. sides: endpoints and namespace. Returns their latencies, and the errors."""
+    """Puts at random moments into each (endpoints, namespace) of `sides`.
+
+    Returns the latencies of each side, and the number of errors.
+    """
     took: list[list[float]] = [[] for _ in sides]
     errors = 0
 
@@ -123,7 +126,10 @@ async def victim(
 def flood(
     kind: str, asked: list[Asked], meanwhile: Callable[[Callable[[], object]], Any]
 ) -> tuple[list[float], Any]:
-    """The admitted rates, and the result of `meanwhile`, which is given the function that starts."""
+    """Runs the neighbours, and returns their admitted rates and the result of `meanwhile`.
+
+    That callback receives the function that starts the flood.
+    """
     program = ["bench.flood"] if kind == "frames" else ["bench.tenants", "--as-neighbour", kind]
     generators = [Generator([sys.executable, "-m", *program, each.text()], os.environ) for each in asked]
     try:
@@ -158,7 +164,10 @@ class Trial:
         return self._side.cluster.leader(group).address
 
     def victim_of(self, namespace: str, *, is_apart: bool) -> tuple[str, str]:
-        """The endpoints, and a namespace that is led by the same node as this one, or by another."""
+        """Returns the endpoints, and a victim namespace that has the same leader as `namespace`.
+
+        With `is_apart`, the victim has another leader.
+        """
         leader = self.leader(namespace)
         fitting = [name for name in VICTIMS if (self.leader(name) != leader) == is_apart]
         if not fitting:
@@ -166,12 +175,12 @@ class Trial:
         return self._side.endpoints, (fitting or VICTIMS)[0]
 
     def alone(self, namespace: str) -> float:
-        """The rate of a closed loop, once all other namespaces are inactive."""
+        """Measures the rate of a closed loop, once all other namespaces are inactive."""
         wait(ACTIVE_S + 1)
         return flood("frames", [Asked(self.leader(namespace), 0, 2, 5000, namespace)], lambda go: go())[0][0]
 
     async def unary_sum(self, nodes: int) -> float:
-        """The puts a second of 60 callers that ignore refusals, spread over this many nodes."""
+        """Measures the puts per second of 60 callers that ignore refusals, spread over `nodes` nodes."""
         request, good = pb.PutRequest(key=pb.Key(namespace="unary", key=b"k"), value_text="v"), 0
         end = time.perf_counter() + SUM_S
 

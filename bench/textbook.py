@@ -17,7 +17,7 @@ def replay(
     missing_of: Callable[[Sequence[bytes]], list[bytes]],
     store: Callable[[list[bytes]], object],
 ) -> int:
-    """The number of misses."""
+    """Replays a trace against a cache, and returns the number of misses."""
     misses = 0
     for at in range(0, len(trace), STEP):
         missing = list(dict.fromkeys(missing_of(trace[at : at + STEP])))
@@ -31,7 +31,10 @@ class Ranked:
     """Evicts the key with the lowest rank. The times of all uses of a key give its rank."""
 
     def __init__(self, capacity: int, rank: Callable[[list[int], int], tuple[float, ...]]) -> None:
-        """rank: receives the times, and how many of them are since the key was stored."""
+        """Creates a cache that orders its keys by `rank`.
+
+        That function receives the times of a key's uses, and how many of them came since it was stored.
+        """
         self._capacity, self._rank = capacity, rank
         self._clock = count(1)
         self._uses: dict[bytes, list[int]] = {}
@@ -42,7 +45,7 @@ class Ranked:
         return key in self._counts
 
     def use(self, key: bytes) -> None:
-        """A hit, or a miss that is stored."""
+        """Records a hit, or stores a missing key."""
         while key not in self and len(self._counts) >= self._capacity:
             _, used, victim = heapq.heappop(self._heap)
             if self._uses[victim][-1] == used:
@@ -65,7 +68,7 @@ class Segmented:
         return key in self._probation or key in self._protected
 
     def use(self, key: bytes) -> None:
-        """A hit, or a miss that is stored."""
+        """Records a hit, or stores a missing key."""
         if key in self:
             self._probation.pop(key, None)
             self._protected[key] = None
@@ -90,7 +93,7 @@ class Randomized:
         return key in self._keys
 
     def use(self, key: bytes) -> None:
-        """A hit, or a miss that is stored."""
+        """Stores the key if it is missing."""
         if key in self:
             return
         if len(self._slots) >= self._capacity:
@@ -112,7 +115,7 @@ CACHES: dict[str, Callable[[int], Ranked | Segmented | Randomized]] = {
 
 
 def hit_ratio(policy: str, trace: Sequence[bytes], capacity: int) -> float:
-    """In percent, for a cache of `capacity` keys."""
+    """Simulates a policy on a cache of `capacity` keys, and returns its hit ratio in percent."""
     cache = CACHES[policy](capacity)
 
     def missing_of(keys: Sequence[bytes]) -> list[bytes]:

@@ -14,20 +14,23 @@ from bench.load import CALLER_STRIDE, STRIDE, Load
 from bench.tally import Call
 
 PLAN = 1 << 18
-"""Precomputed requests of an open loop, used repeatedly. Drawing while measuring would cost time."""
+"""The number of precomputed requests that an open loop repeats.
+
+Drawing them while measuring would cost time.
+"""
 FILLERS = 384
 FILL_BYTES = 1 << 22
 FILL_ATTEMPTS = 20
 
 
 def places(load: Load) -> Iterator[int]:
-    """The numbers of the keys of a closed loop: all in turn, scattered, without end."""
+    """Returns an endless iterator over the numbers of all keys, in scattered order."""
     start = load.first * CALLER_STRIDE
     return itertools.cycle([(start + step * STRIDE) % load.keys for step in range(load.keys)])
 
 
 def by_place(client: holdfast.Client, load: Load) -> Call:
-    """The call of a closed loop for a key, by its number."""
+    """Returns a function that makes a closed loop's call for the key with a given number."""
     value = b"v" * load.value_bytes
     keys = [load.key(place) for place in range(load.keys)]
 
@@ -44,7 +47,7 @@ def by_place(client: holdfast.Client, load: Load) -> Call:
 
 
 def by_number(client: holdfast.Client, load: Load) -> Call:
-    """The call of an open loop for a request, by its number: a linearizable or session read, or a put."""
+    """Returns a function that makes an open loop's nth call: a linearizable get, session get or put."""
     keys, kinds = drawn(load)
     value = b"v" * load.value_bytes
     get, put, session = client.get, client.put, Level.SESSION
@@ -60,7 +63,7 @@ def by_number(client: holdfast.Client, load: Load) -> Call:
 
 
 def drawn(load: Load) -> tuple[list[bytes], list[str]]:
-    """PLAN random keys and kinds of requests, from the seed."""
+    """Draws `PLAN` random keys and kinds of requests from the load's seed."""
     places = random.Random(load.seed).choices(range(load.keys), k=PLAN)
     rng = random.Random(load.seed + 1)
     kinds = rng.choices(("lget", "sget", "put"), (load.reads / 2, load.reads / 2, 1 - load.reads), k=PLAN)

@@ -31,11 +31,14 @@ from bench.quiet import wait
 
 LEAD_IN_S = 0.2
 ATTEMPTS = 3
-"""Of a row in a round. After them its elections are reported with its figures: the load may cause them."""
+"""The most attempts at a row in a round.
+
+After that, the elections are reported with the result, because the load itself may cause them.
+"""
 
 
 class Driver(Protocol):
-    """Generators that are warm."""
+    """Load generators that have warmed up and can be measured."""
 
     def processes(self) -> list[int]: ...
 
@@ -43,9 +46,10 @@ class Driver(Protocol):
 
 
 class Side(Protocol):
-    """A running cluster. processes: those of its servers. terms: the term of each Raft group.
+    """A running cluster, which reports its servers' process ids and the term of each Raft group.
 
-    settle_s: how long it needs after a thaw before it is called.
+    Attributes:
+        settle_s: How long the cluster needs after a thaw before it can be called.
     """
 
     settle_s: float
@@ -58,7 +62,7 @@ class Side(Protocol):
 
 
 class Entry(NamedTuple):
-    """A load on the side of that name."""
+    """A load, and the name of the side that it runs on."""
 
     side: str
     load: Any
@@ -72,7 +76,13 @@ Runs = dict[str, list[Run]]
 
 
 class Schedule(NamedTuple):
-    """turns: of each entry in a round. seconds: of a turn. warmup: seconds before an entry's first turn."""
+    """The timing of a comparison.
+
+    Attributes:
+        turns: The number of turns of each entry in a round.
+        seconds: The duration of a turn.
+        warmup: The seconds of load before an entry's first turn.
+    """
 
     rounds: int
     turns: int
@@ -86,7 +96,10 @@ def compared(
     rows: Mapping[str, Row],
     after_round: Callable[[dict[str, Runs]], None] = lambda _: None,
 ) -> dict[str, Runs]:
-    """The runs of each row; none for a side that is not in `starts`. A side's first entry puts its keys."""
+    """Measures all rounds, and returns the runs of each row.
+
+    Sides that are not in `starts` get no runs. A side's first entry puts its keys.
+    """
     found: dict[str, Runs] = {row: {name: [] for name in entries} for row, entries in rows.items()}
     for number in range(schedule.rounds):
         print(f"    round {number + 1} of {schedule.rounds}", flush=True)
@@ -107,7 +120,10 @@ def compared(
 def one_round(
     schedule: Schedule, sides: Mapping[str, Side], row: Row, number: int, empty: set[str]
 ) -> dict[str, Run]:
-    """One run of each entry, on frozen sides. empty: the sides without keys; those filled are removed."""
+    """Measures one run of each entry on the frozen sides, and tries again after an election.
+
+    Sides in `empty` are filled with keys first, and removed from that set.
+    """
     names = in_order([*row], number)
     for attempt in range(1, ATTEMPTS + 1):
         runs = _attempt(schedule, sides, {name: row[name] for name in names}, empty)
@@ -146,12 +162,12 @@ def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set
 
 
 def in_order(names: Sequence[str], number: int) -> Sequence[str]:
-    """Reversed every other time, so that a steady change of the machine's speed cancels out."""
+    """Reverses the names every other time, so that a steady drift of the machine's speed cancels out."""
     return names[::-1] if number % 2 else names
 
 
 def elections(before: Mapping[str, float], after: Mapping[str, float]) -> int:
-    """The number of terms that began between two calls of `Side.terms`."""
+    """Returns the number of terms that began between two calls of `Side.terms`."""
     return int(sum(after[group] - before.get(group, 0.0) for group in after))
 
 

@@ -1,4 +1,4 @@
-"""Many watchers of one node: `python -m bench.watchers ASKED`, ASKED being `Asked` as JSON.
+"""Runs many watchers of one node: `python -m bench.watchers OPTIONS`, with the options as JSON.
 
 Prints `warm` when every watch has started. Counts events from the first line on stdin to the second, then
 prints `measured` with their number and the delivery times. Only puts of this process are timed: their values
@@ -41,7 +41,7 @@ ALL_KEY = b"fleet/interval"
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """`count` watchers on the node at `address`, with their own keys or all with one."""
+    """The options of a run: `count` watchers on the node at `address`, on their own keys or all on one."""
 
     endpoints: str
     address: str

@@ -1,4 +1,4 @@
-"""One worker and PostgreSQL: `python -m bench.write_behind [rate|copy]`. Nodes and database sync their logs.
+"""Measures one worker with PostgreSQL, with all logs synced: `python -m bench.write_behind [rate|copy]`.
 
 rate: writes that reach the table in a second. Every write has a key of its own, so none is coalesced. The
 time ends with the commit of the last row. Each round measures every way once, so ratios are of pairs.
@@ -80,7 +80,7 @@ async def put_in_batches(client, keys):
 
 
 class Ways:
-    """Each way writes some keys, and returns the time from which it counts."""
+    """The methods of writing that are compared. Each writes some keys, and returns its start time."""
 
     def __init__(self, plain, client, connections, job):
         self._client, self._jobs, self._job = client, Jobs(client), job
@@ -114,7 +114,7 @@ class Ways:
         return began
 
     async def backlog(self, keys):
-        """Includes the start of the job."""
+        """Queues the writes while the job is paused, and starts the clock just before resuming it."""
         await self._jobs.change(self._job, paused=True)
         await self._jobs.wait(self._job, lambda entry: entry.phase == "paused", WITHIN_S)
         await self.batches(keys)
@@ -124,7 +124,10 @@ class Ways:
 
 
 async def last_commit(connection, table, rows):
-    """The time at which the table had all rows. It looks rarely, because counting takes CPU."""
+    """Waits until the table has all rows, and returns the time of the last commit.
+
+    It polls rarely, because counting takes CPU.
+    """
     async with asyncio.timeout(WITHIN_S):
         # PostgreSQL does not announce new rows, so this polls.
         while connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0] < rows:  # noqa: ASYNC110
@@ -134,7 +137,7 @@ async def last_commit(connection, table, rows):
 
 
 async def one_round(endpoints, url, connection, pid, options):
-    """By way: the rate, and the worker's CPU time for a write, in us."""
+    """Measures each method's rate, and the worker's CPU time per write in microseconds."""
     async with AsyncExitStack() as stack:
         plain, client = [
             await stack.enter_async_context(holdfast.connect(endpoints, namespace=name, timeout_s=60))
@@ -163,13 +166,13 @@ async def one_round(endpoints, url, connection, pid, options):
 
 
 def scattered(count):
-    """Distinct keys that do not come in order."""
+    """Yields distinct keys in scattered order."""
     return (f"{number * 0x9E3779B1 % 2**32:08x}" for number in range(count))
 
 
 @contextmanager
 def storing(home, environment):
-    """A cluster with a job, for `one_round`. environment: selects the code of nodes, worker and commands."""
+    """Runs a cluster with a write-behind job, in the version that `environment` selects."""
     with (
         holdfast_side.running(home / "cluster", environment=environment) as side,
         database() as (url, connection),

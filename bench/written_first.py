@@ -26,12 +26,15 @@ Life = Callable[[random.Random], list[tuple[float, int]]]
 
 
 def code(chance: random.Random) -> list[tuple[float, int]]:
-    """Most are entered once, and then deleted."""
+    """Returns the calls for a one-time code. Most codes are entered once, and then deleted."""
     return [(0, WRITE), *([(chance.uniform(0.05, 0.5), READ), (0, DELETE)] if chance.random() < 0.7 else [])]
 
 
 def session(chance: random.Random) -> list[tuple[float, int]]:
-    """Half are never used. The others are read a few times, and sometimes written again."""
+    """Returns the calls for a session.
+
+    Half are never used, while the others are read a few times and sometimes written again.
+    """
     calls = [(0.0, WRITE)]
     for _ in range(chance.randrange(1, 10) if chance.random() < 0.5 else 0):
         calls += [(chance.expovariate(8), READ), *([(0, WRITE)] if chance.random() < 0.2 else [])]
@@ -39,12 +42,12 @@ def session(chance: random.Random) -> list[tuple[float, int]]:
 
 
 def result(chance: random.Random) -> list[tuple[float, int]]:
-    """Some are fetched once. None is deleted."""
+    """Returns the calls for a stored result. Some results are fetched once, and none is deleted."""
     return [(0, WRITE), *([(chance.expovariate(4), READ)] if chance.random() < 0.6 else [])]
 
 
 def checked(life: Life) -> Life:
-    """The key is looked for before it exists, as Django does with a new session."""
+    """Adds a lookup before the key exists, as Django makes for a new session."""
     return lambda chance: [(0, CHECK), *life(chance)]
 
 
@@ -58,7 +61,7 @@ LOADS: dict[str, Life] = {
 
 
 def calls_of(life: Life, entries: int) -> Iterator[Call]:
-    """The calls for an endless series of keys, in the order of their times."""
+    """Yields the calls for an endless series of keys, in the order of their times."""
     chance, number = random.Random(1), 0
     due: list[tuple[float, int, int, bytes]] = []
     while True:
@@ -72,7 +75,10 @@ def calls_of(life: Life, entries: int) -> Iterator[Call]:
 
 
 def batches_of(life: Life, entries: int, trace: Sequence[bytes] = (), calls: int = 5) -> Iterator[list[Call]]:
-    """So many calls of the load after every STEP reads of the trace. Without a trace, 40 calls an entry."""
+    """Yields `calls` calls of the load after every `STEP` reads of the trace.
+
+    Without a trace, it yields 40 calls for each entry of the cache.
+    """
     load = calls_of(life, entries)
     for at in range(0, len(trace), STEP):
         yield [(READ_THROUGH, key) for key in trace[at : at + STEP]]
@@ -97,7 +103,7 @@ class ExactLru:
     overwrite = read
 
     def miss(self, keys: Sequence[bytes]) -> None:
-        """Misses change nothing."""
+        """Does nothing, because LRU ignores misses."""
 
     def remove(self, key: bytes) -> None:
         del self._keys[key]
@@ -107,7 +113,10 @@ class ExactLru:
 
 
 def hit_ratio(name: str | None, batches: Iterable[list[Call]], entries: int) -> float:
-    """In percent. name: of a policy; None: exact LRU. The calls of a batch are of one kind."""
+    """Simulates the named policy, or exact LRU for None, and returns its hit ratio in percent.
+
+    All calls of a batch must be of one kind.
+    """
     policy = POLICIES[name]() if name else ExactLru()
     held: set[bytes] = set()
     reads = misses = 0

@@ -115,7 +115,7 @@ def table(rows: list[judge.Figures]) -> str:
 
 
 def runs(options: argparse.Namespace) -> Iterator[tuple[str, list[str], str]]:
-    """The cache, the services and the setting of FOLLOW_TRANSACTIONS for each run."""
+    """Yields the cache, the services and the setting of FOLLOW_TRANSACTIONS for each run."""
     groups = [options.services] if options.together else [[name] for name in options.services]
     for cache, names in itertools.product(options.caches, groups):
         for follow in options.follow if cache == "holdfast" and "django" in names else ["default"]:
@@ -132,7 +132,7 @@ def main() -> int:
                 if cache == "holdfast" and name == "django":
                     library += f", FOLLOW_TRANSACTIONS {follow}"
                 print(f"\n{name} with {library}; times in seconds\n{table(rows)}")
-                if follow == "false":  # it promises what Redis does
+                if follow == "false":  # this setting promises no more than Redis does
                     rows[:] = [row._replace(old_rows=0) for row in rows]
                 broken = [f"{row.fault}: {text}" for row in rows for text in judge.broken_promises(row)]
                 print("\n".join(f"MISSED {line}" for line in broken) or "All promises are kept.", flush=True)

@@ -1,4 +1,4 @@
-"""The two caches, with the same handles for faults. Both keep their data over a restart."""
+"""Runs Holdfast and Redis behind one interface for faults. Both keep their data over a restart."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Node(Protocol):
 
 
 class HoldfastCluster:
-    """Three nodes. The keys of every service are spread over all shards."""
+    """A cluster of three nodes, with the keys of every service spread over all shards."""
 
     name = "Holdfast"
 
@@ -47,12 +47,12 @@ class HoldfastCluster:
         return found
 
     def leader(self) -> NodeProcess:
-        """The node that leads the most shards."""
+        """Returns the node that leads the most shards."""
         eventually(lambda: self.serves(self.nodes), "a leader for each shard")
         return Counter(self._leaders(self.nodes).values()).most_common(1)[0][0]
 
     def serves(self, nodes: Sequence[NodeProcess]) -> bool:
-        """Whether these nodes lead all shards."""
+        """Returns whether these nodes lead all shards."""
         return len(self._leaders(nodes)) == SHARDS
 
 

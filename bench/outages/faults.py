@@ -1,4 +1,4 @@
-"""The faults. Each lasts for `seconds`, ends, and returns the time at which the cache was back."""
+"""The faults to inject. Each lasts for `seconds`, and returns the time at which the cache was back."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.integration.process_cluster import eventually
 
 
 def back(cache: Cache, nodes: Sequence[Node]) -> float:
-    """Waits until these nodes serve all keys. Returns when the first check that saw it began."""
+    """Waits until these nodes serve all keys, and returns the start time of the check that saw it."""
     checks = []
 
     def serves() -> bool:
@@ -64,7 +64,7 @@ def stopped_cluster(cache: Cache, _: Sequence[Service], seconds: float) -> float
 
 
 def killed_worker(cache: Cache, services: Sequence[Service], seconds: float) -> float:
-    """All nodes are killed. Halfway through, so is one worker of each service."""
+    """Kills all nodes, and halfway through the outage also one worker of each service."""
     return _outage(cache, cache.nodes, signal.SIGKILL, seconds, lambda: [*map(Service.kill_worker, services)])
 
 

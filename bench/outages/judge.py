@@ -18,13 +18,16 @@ GRACE_S = 1.0
 
 
 class Request(NamedTuple):
-    """Times are those of `time.monotonic`. The fields from `worker` to `cache_s` come with the answer."""
+    """One request to a service, with times from `time.monotonic`.
+
+    The fields from `worker` to `cache_s` come from the response.
+    """
 
     product: int
     is_write: bool
     began: float
     ended: float
-    status: int  # 0: no answer
+    status: int  # the HTTP status, or 0 without a response
     price: int = 0
     worker: int = 0
     loaded: bool = False
@@ -42,7 +45,7 @@ class Phase(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """Of the requests that ended in one phase."""
+    """The statistics of the requests that ended in one phase."""
 
     fault: str
     back_after_s: float
@@ -63,7 +66,7 @@ class Figures(NamedTuple):
 
 
 def figures(requests: Sequence[Request], phase: Phase, killed: Mapping[int, float]) -> Figures:
-    """killed: when each killed worker was killed."""
+    """Computes the statistics of a phase. The mapping `killed` says when each worker was killed."""
     dead = {worker for worker, at in killed.items() if phase.began <= at < phase.back}
     saved: dict[int, list[Request]] = defaultdict(list)
     for each in requests:
@@ -105,7 +108,10 @@ def figures(requests: Sequence[Request], phase: Phase, killed: Mapping[int, floa
 
 
 def broken_promises(found: Figures) -> list[str]:
-    """The last one keeps a cache that is never used again from passing."""
+    """Returns a message for each broken promise.
+
+    The last check keeps a cache that is never used again from passing.
+    """
     checks = {
         f"{found.failed_reads} reads failed": found.failed_reads,
         f"a read waited {found.cache_wait_s:.2f} s for the cache": found.cache_wait_s > WAIT_S_MAX,

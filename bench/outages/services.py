@@ -46,11 +46,11 @@ def fill(url: str) -> None:
 
 
 class Service:
-    """A server with its workers.
+    """A web server with its workers.
 
     Attributes:
-        requests: those that have ended.
-        killed: when each killed worker was killed, by its process id.
+        requests: The requests that have ended.
+        killed: The time at which each killed worker was killed, by its process id.
     """
 
     def __init__(self, name: str, workers: int, log: Path, environment: dict[str, str]) -> None:
