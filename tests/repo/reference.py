@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,30 @@ ROOT = Path(__file__).resolve().parents[2]
 REFERENCE = ROOT / "docs" / "reference"
 BEGIN, END = "<!-- made by make docs -->", "<!-- end -->"
 
+# Each heading collects the names that start with its prefixes. The one without prefixes gets the rest.
+CONFIG_SECTIONS = {
+    "General settings": (),
+    "TLS, access control and auditing": ("tls.", "auth.", "web.", "audit."),
+    "Raft and the write-ahead log": ("raft.", "wal."),
+    "Initial nodes and namespaces": ("nodes[]", "namespaces[]"),
+}
+METRIC_SECTIONS = {
+    "Namespaces": ("namespace_",),
+    "Nodes and their traffic": (),
+    "Memory and disks": ("memory_", "disk_", "wal_"),
+    "Shards and replication": ("shard", "replica", "placement_"),
+    "Queues, jobs and backups": ("queue_", "mirror_", "job", "rollout_", "backup_"),
+    "Security": ("insecure", "tls_", "auth_", "token_", "audit_"),
+}
+
+# An option that this many commands have is described once, above all commands.
+SHARING_COMMANDS_MIN = 6
+# A subcommand that repeats this many options of an earlier sibling links to that sibling instead.
+SIBLING_OPTIONS_MIN = 4
+
+# An option's flags and its description, as --help prints them.
+HelpRecord = tuple[str, str]
+
 
 def table(columns: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     """A Markdown table."""
@@ -29,45 +54,68 @@ def table(columns: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     return "\n".join(lines)
 
 
-def config_table() -> str:
-    """The table of settings."""
+def _sections(headings: dict[str, tuple[str, ...]], columns: list[str], rows: dict[str, list[str]]) -> str:
+    """Sorts rows into one table for each heading, by the prefix of their names."""
+    grouped: dict[str, list[list[str]]] = {heading: [] for heading in headings}
+    (fallback,) = (heading for heading, prefixes in headings.items() if not prefixes)
+    for name, row in rows.items():
+        matching = (heading for heading, prefixes in headings.items() if name.startswith(prefixes))
+        grouped[next(matching, fallback)].append(row)
+    return "\n\n".join(f"## {heading}\n\n{table(columns, group)}" for heading, group in grouped.items())
+
+
+def config_tables() -> str:
+    """Returns the tables of a node's settings."""
     from holdfast_node.config import SETTINGS, environment_name
 
-    rows = []
+    rows = {}
     for setting in SETTINGS:
-        bounds = f"{setting.minimum:,} .. {setting.maximum:,}".replace(",", " ") if setting.maximum else ""
-        bounds = ", ".join(filter(None, (bounds, *(f"`{choice}`" for choice in setting.choices))))
-        variable = "" if "[]" in setting.name else f"`{environment_name(setting.name)}`"
-        is_unset = setting.default == 0 and setting.minimum > 0
-        shown = "" if is_unset else _default(setting.default)
-        rows.append((f"`{setting.name}`", _kind(setting), shown, bounds, setting.text, variable))
-    return table(("key", "kind", "default", "bounds", "what it is", "variable"), rows)
+        variable = "" if "[]" in setting.name else f"<br>`{environment_name(setting.name)}`"
+        name = f"`{setting.name}`{variable}"
+        rows[setting.name] = [name, _allowed_values(setting), _default(setting), setting.text]
+    return _sections(CONFIG_SECTIONS, ["Setting", "Values", "Default", "Meaning"], rows)
 
 
-def _kind(setting: Any) -> str:
-    kind = {str: "text", int: "integer", bool: "true/false", list: "list"}[setting.kind]
-    return {"ms": "duration in ms", "bytes": "size in bytes"}.get(setting.unit, kind)
+def _allowed_values(setting: Any) -> str:
+    values = [f"`{choice}`" for choice in setting.choices]
+    if setting.maximum:
+        values.insert(0, " to ".join(_amount(n, setting.unit) for n in (setting.minimum, setting.maximum)))
+    return ", ".join(values) or {str: "text", int: "integer", bool: "true/false", list: "list"}[setting.kind]
 
 
-def _default(value: Any) -> str:
+def _amount(number: int, unit: str) -> str:
+    """Formats a number in the largest unit that divides it."""
+    factors = {
+        "bytes": {"TiB": 2**40, "GiB": 2**30, "MiB": 2**20, "KiB": 2**10},
+        "ms": {"h": 3_600_000, "s": 1000, "ms": 1},
+    }
+    for suffix, factor in factors.get(unit, {}).items():
+        if number and number % factor == 0:
+            return f"{number // factor}{suffix}"
+    return f"{number:,}"
+
+
+def _default(setting: Any) -> str:
+    value = setting.default
     if value is None:
         return "required"
-    if value in ("", ()):
+    if value in ("", ()) or (value == 0 and setting.minimum > 0):
         return ""
+    if setting.unit:
+        return f"`{_amount(value, setting.unit)}`"
     return f"`{str(value).lower() if isinstance(value, bool) else value}`"
 
 
-def metrics_table() -> str:
-    """The table of metrics."""
+def metrics_tables() -> str:
+    """Returns the tables of a node's metrics."""
     from holdfast_node.monitoring.metrics import METRICS
 
-    return table(
-        ("metric", "kind", "labels", "what it measures"),
-        (
-            (f"`{m.name}{'_total' if m.kind == 'counter' else ''}`", m.kind, ", ".join(m.labels), m.text)
-            for m in METRICS
-        ),
-    )
+    rows = {}
+    for metric in METRICS:
+        suffix = "_total" if metric.kind == "counter" else ""
+        row = [f"`{metric.name}{suffix}`", metric.kind, ", ".join(metric.labels), metric.text]
+        rows[metric.name.removeprefix("holdfast_")] = row
+    return _sections(METRIC_SECTIONS, ["Metric", "Kind", "Labels", "Meaning"], rows)
 
 
 def reasons() -> Iterator[tuple[str, str]]:
@@ -91,7 +139,7 @@ def errors_table() -> str:
         status = status_of(problem)
         http = str(error_response(status).status)
         rows.append((f"`{name}`", f"`{type(problem).__name__}`", f"`{status.code.name}`", http, text))
-    return table(("reason", "class in the SDK", "gRPC status", "HTTP", "what it means"), rows)
+    return table(("Reason", "Class in the SDK", "gRPC status", "HTTP", "Meaning"), rows)
 
 
 def commands(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:
@@ -108,32 +156,92 @@ def commands(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tup
 
 
 def cli_sections() -> str:
-    """The options that commands have in common, then the help pages of all commands without them."""
+    """Returns the options that commands share, followed by each command's help without them."""
     from holdfast_cli.app import root
 
-    context = click.Context(root)
-    records = [param.get_help_record(context) for param in root.params if param.name != "version"]
-    common = [record for record in records if record is not None]
-    rows = table(("option", "what it is"), ((f"`{names}`", text) for names, text in common))
-    pages = (_help_page(name, command, common) for name, command in commands(root))
-    return "\n\n".join([f"## Common options\n\n{rows}", *pages])
+    all_commands = dict(commands(root))
+    common = {record: option for record, option in _options(root).items() if option.name != "version"}
+    shared = [record for record in _frequent_options(all_commands.values()) if record not in common]
+    parts = [
+        _options_table(common),
+        "A command takes the following options if its usage line shows them.",
+        _options_table(shared),
+        "## Commands",
+    ]
+    described: dict[str, list[HelpRecord]] = {}
+    for name, command in all_commands.items():
+        options = _options(command)
+        own = [record for record in options if record not in common and record not in shared]
+        sibling, repeated = _sibling_options(name, own, described)
+        described[name] = [record for record in own if record not in repeated]
+        page = _help_page(name, command, described[name], shared)
+        parts.append(f"### {name}\n\n```text\n{page}\n```")
+        if repeated:
+            flags = _flags(options[record] for record in repeated)
+            parts.append(
+                f"It also takes these options of [{sibling}](#{sibling.replace(' ', '-')}):\n{flags}."
+            )
+        if not common.keys() <= options.keys():
+            flags = _flags(option for record, option in common.items() if record in options)
+            parts.append(f"[Common options](#common-options): {f'only {flags}' if flags else 'none'}.")
+    return "\n\n".join(parts)
 
 
-def _help_page(name: str, command: click.Command, common: list[tuple[str, str]]) -> str:
-    """A help page without the common options, --help and the exit codes. It names the common ones it has."""
+def _options(command: click.Command) -> dict[HelpRecord, click.Parameter]:
+    """Returns the options that a command's help lists."""
+    context = click.Context(command)
+    options = (param for param in command.params if isinstance(param, click.Option))
+    return {record: option for option in options if (record := option.get_help_record(context))}
+
+
+def _frequent_options(all_commands: Iterable[click.Command]) -> list[HelpRecord]:
+    """Returns the options that many commands have. Only the most frequent meaning of a flag counts."""
+    counts = Counter(record for command in all_commands for record in _options(command))
+    frequent: dict[str, str] = {}
+    for (flags, text), count in counts.most_common():
+        if count >= SHARING_COMMANDS_MIN:
+            frequent.setdefault(flags, text)
+    return list(frequent.items())
+
+
+def _sibling_options(
+    name: str, options: list[HelpRecord], described: dict[str, list[HelpRecord]]
+) -> tuple[str, list[HelpRecord]]:
+    """Returns an earlier sibling command that describes many of these options, and which ones it does."""
+    group, _, _ = name.partition(" ")
+    for sibling, records in described.items():
+        repeated = [record for record in options if record in records]
+        if sibling.startswith(f"{group} ") and len(repeated) >= SIBLING_OPTIONS_MIN:
+            return sibling, repeated
+    return "", []
+
+
+def _options_table(records: Iterable[HelpRecord]) -> str:
+    return table(("Option", "Meaning"), ((f"`{flags}`", text) for flags, text in records))
+
+
+def _flags(options: Iterable[click.Parameter]) -> str:
+    return ", ".join(f"`{option.opts[-1]}`" for option in options)
+
+
+def _help_page(name: str, command: click.Command, own: list[HelpRecord], shared: list[HelpRecord]) -> str:
+    """Renders a help page that describes only `own` options, and names `shared` ones in its usage line."""
+    options = _options(command)
+    omitted = [option for record, option in options.items() if record not in own]
     short = copy.copy(command)
     short.add_help_option = False
+    short.params = [param for param in command.params if param not in omitted]
+    usage = [f"[{flags.rpartition(', ')[2]}]" for flags, text in shared if (flags, text) in options]
+    short.options_metavar = " ".join(["[OPTIONS]", *usage])
     context = click.Context(short, info_name=f"holdfast {name}", terminal_width=100, max_content_width=100)
-    shared = [param for param in command.params if param.get_help_record(context) in common]
-    short.params = [param for param in command.params if param not in shared]
     page = short.get_help(context).rpartition("\nExit codes:")[0].rstrip()
-    names = "all" if len(shared) == len(common) else " ".join(f"`{param.opts[-1]}`" for param in shared)
-    return f"## {name}\n\n```text\n{page}\n```\n\n[Common options](#common-options): {names or 'none'}."
+    # If the only example is the bare command, it repeats the usage line and the description.
+    return re.sub(rf"\n\nExamples:\n  # .*\n  \$ holdfast {name}\Z", "", page)
 
 
 PAGES: dict[str, Callable[[], str]] = {
-    "config.md": config_table,
-    "metrics.md": metrics_table,
+    "config.md": config_tables,
+    "metrics.md": metrics_tables,
     "errors.md": errors_table,
     "cli.md": cli_sections,
 }

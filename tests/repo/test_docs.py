@@ -51,7 +51,7 @@ def test_the_reference_pages_match_the_code(name):
 
 def test_the_overview_of_the_command_line_names_every_command():
     """In a row, `list` after `node add` stands for `node list`. A noun alone stands for all its verbs."""
-    overview = (reference.REFERENCE / "cli.md").read_text().split("\n\n")[1]
+    overview = (reference.REFERENCE / "cli.md").read_text().split("## Find a command")[1].split("\n\n")[1]
     named = set()
     for row in overview.splitlines():
         noun = ""
@@ -65,7 +65,7 @@ def test_the_overview_of_the_command_line_names_every_command():
 
 def test_the_overview_has_the_groups_of_the_help_page():
     """The same headings, and each command below its own."""
-    overview = (reference.REFERENCE / "cli.md").read_text().split("\n\n")[1]
+    overview = (reference.REFERENCE / "cli.md").read_text().split("## Find a command")[1].split("\n\n")[1]
     _, *parts = re.split(r"\*\*(.+)\*\*", overview)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
 

@@ -28,6 +28,6 @@ def test_the_commands_parse(kind):
 
 def test_the_manual_lists_every_kind():
     """Programs may rely on these names."""
-    page = (ROOT / "docs/reference/status.md").read_text()
+    page = (ROOT / "docs/operations/monitoring.md").read_text()
 
     assert [kind for kind in ADVICE if f"`{kind}`" not in page] == []
