@@ -28,7 +28,7 @@ NODE_FOLDERS = ("etc/holdfast", "var/lib/holdfast/data")
 
 
 def sign_of_a_node(environment: Mapping[str, str], root: Path) -> str:
-    """Describes what shows that the container is meant to be a node. Returns "" if nothing does."""
+    """Returns the evidence that the container is meant to be a node, or "" if there is none."""
     for name in NODE_VARIABLES:
         if environment.get(f"HOLDFAST_{name}"):
             return f"HOLDFAST_{name} is set"
@@ -51,7 +51,7 @@ def dev_options(value: str) -> list[str]:
 
 
 def resolve(arguments: list[str], environment: Mapping[str, str], root: Path) -> list[str]:
-    """Returns the arguments that `holdfast` gets when the container is started with these."""
+    """Translates the container's arguments into the arguments for `holdfast`."""
     value = environment.get(VARIABLE, "").strip()
     if value.lower() not in OFF:
         obstacle = sign_of_a_node(environment, root) if arguments == DEFAULT_COMMAND else "a command is given"

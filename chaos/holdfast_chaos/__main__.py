@@ -1,4 +1,4 @@
-"""`python -m holdfast_chaos`."""
+"""The entry point of `python -m holdfast_chaos`."""
 
 from __future__ import annotations
 

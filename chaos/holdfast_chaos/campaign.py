@@ -22,20 +22,20 @@ from holdfast_chaos.runner import Outcome, RunOptions
 from holdfast_chaos.scenarios import DAMAGE, DISKS, NETWORK, PLACEMENT, POWER, PROCESSES
 
 RUN_S: Final = 240.0
-"""Per run, besides one or two minutes for starting the cluster, healing and checking."""
+"""The length of one run, not counting a minute or two for startup, healing and checking."""
 FAULTS: Final = 5
-"""Kinds of faults in one run."""
+"""The number of different kinds of faults in one run."""
 POOLS: Final = (
     ((*PROCESSES, *NETWORK, *PLACEMENT), 2),
     ((*DISKS, *PROCESSES, *NETWORK, "lead-again"), 2),
     ((*POWER, *NETWORK, *PLACEMENT), 1),
     ((*DAMAGE, *PROCESSES, "isolate-leader", "reshape"), 1),
 )
-"""(faults that may be combined in one run, how many of them run at the same time)."""
+"""The sets of faults that one run may combine, each with how many may be active at once."""
 
 
 def options_of(seed: int, base: RunOptions) -> RunOptions:
-    """The options of the run with this seed. base: the options that all runs share."""
+    """Derives the options of a run from its seed and from `base`, which all runs share."""
     rng = random.Random(seed)
     nodes = rng.choice((3, 5))
     pool, side_by_side = rng.choice(POOLS)
@@ -54,7 +54,7 @@ def options_of(seed: int, base: RunOptions) -> RunOptions:
 
 
 def line_of(outcome: Outcome, commit: str) -> dict[str, Any]:
-    """The line that the results file gets for a run."""
+    """Builds the line that describes a run in the results file."""
     header = outcome.record.header
     figures = {result.checker: result.figures for result in outcome.results}
     availability = figures["availability"]
@@ -79,7 +79,7 @@ def line_of(outcome: Outcome, commit: str) -> dict[str, Any]:
 
 
 def _faults_s(by_fault: Sequence[Mapping[str, Any]]) -> float:
-    """Seconds from the start of the first fault to the end of the last one.
+    """Returns the seconds from the start of the first fault to the end of the last one.
 
     This can be longer than planned, because a node that lost its disk needs time to join again.
     """
@@ -88,19 +88,19 @@ def _faults_s(by_fault: Sequence[Mapping[str, Any]]) -> float:
 
 
 def lines(results: Path) -> list[dict[str, Any]]:
-    """The lines of a results file; none if the file does not exist."""
+    """Parses the lines of a results file, or returns an empty list if the file is missing."""
     if not results.exists():
         return []
     return [json.loads(line) for line in results.read_text(encoding="utf-8").splitlines()]
 
 
 def next_seed(known: Iterable[Mapping[str, Any]], first: int) -> int:
-    """The seed of the next run."""
+    """Returns the seed after the highest one used so far, or `first` in a new campaign."""
     return max((line["seed"] + 1 for line in known), default=first)
 
 
 def summary(known: Iterable[Mapping[str, Any]]) -> str:
-    """A campaign in a few lines of text."""
+    """Summarises a campaign in a few lines of text."""
     every = list(known)
     # Older lines have no `faults_s`. For them the planned time is the best estimate.
     hours = sum(line.get("faults_s", line["seconds"]) for line in every) / 3600
@@ -127,7 +127,7 @@ def summary(known: Iterable[Mapping[str, Any]]) -> str:
 
 
 def table(known: Iterable[Mapping[str, Any]]) -> str:
-    """The runs of each workload, as a Markdown table."""
+    """Formats the totals of each workload as a Markdown table."""
     rows = ["| workload | runs (5 nodes) | valid | invalid | void | operations | faults | kinds of faults |"]
     rows.append("| --- " * 8 + "|")
     by_workload: dict[str, list[Mapping[str, Any]]] = {}

@@ -1,6 +1,6 @@
-"""The limits by which a run is judged, where the user has set none: they follow its rate.
+"""Derives default thresholds for a run from its request rate, where the user has set none.
 
-Invariant: however low the rate, the default demands OPERATIONS_MIN answered operations.
+However low the rate is, the defaults require `OPERATIONS_MIN` answered operations.
 """
 
 from __future__ import annotations
@@ -11,22 +11,28 @@ from holdfast_chaos.runner import RunOptions
 
 OPERATIONS_MIN: Final = 100
 RATE_SHARE: Final = 1 / 6
-"""Of the rate, this much must be answered. Clients wait during outages, and do not catch up."""
+"""The share of the request rate that must be answered.
+
+Clients wait during outages, and do not catch up afterwards.
+"""
 MIXED_RATE_MIN: Final = 50.0
-"""The usual minimum of scenarios and campaigns, some of whose faults stop all nodes."""
+"""The default minimum rate for scenarios and campaigns, some of whose faults stop all nodes."""
 RECOVERY_REQUESTS: Final = 60
-"""Fewer requests after healing may by chance contain no write, which would look like a slow recovery."""
+"""The number of requests that the default recovery bound leaves time for.
+
+Fewer requests might by chance contain no write, which would look like a slow recovery.
+"""
 
 
 class Limits(NamedTuple):
-    """What the user has set; None: nothing."""
+    """The thresholds that the user has set, with None for each one left at its default."""
 
     rate_min: float | None = None
     operations_min: int | None = None
     recovery_ms: float | None = None
 
     def applied_to(self, options: RunOptions) -> RunOptions:
-        """The options with these limits. For one that is not set, theirs is adapted to their rate."""
+        """Returns `options` with these limits, adapting any unset limit to the request rate."""
         rate_min, operations_min, recovery_ms = self
         if rate_min is None:
             rate_min = round(min(options.rate_min, options.rate * RATE_SHARE), 1)

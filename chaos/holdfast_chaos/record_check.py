@@ -39,14 +39,17 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 class Budget(NamedTuple):
-    """Limits for the linearizability search. is_over: whether the time for all keys is up; None: no limit."""
+    """The limits of the linearizability search.
+
+    `is_over` returns whether the timeout for all keys has expired, and is None if there is no timeout.
+    """
 
     steps_per_key: int = STEPS_MAX
     is_over: Callable[[], bool] | None = None
 
 
 class Case(NamedTuple):
-    """What a checker gets to see."""
+    """The input of a checker: a parsed record and the search budget."""
 
     header: Header
     operations: tuple[Operation, ...]
@@ -54,7 +57,7 @@ class Case(NamedTuple):
     budget: Budget
 
     def setting(self, name: str, default: Any) -> Any:
-        """A setting of the run, from the record's header."""
+        """Returns a setting from the record's header, or `default` if it is missing."""
         return self.header.settings.get(name, default)
 
 
@@ -106,7 +109,7 @@ def _availability(case: Case) -> CheckResult:
 
 
 class Checker(NamedTuple):
-    """rule: what it demands, as terminal and report say it."""
+    """A check function, with the one-sentence rule that the terminal and the report show for it."""
 
     check: Callable[[Case], CheckResult]
     rule: str
@@ -174,7 +177,10 @@ WORKLOADS: Final[dict[str, tuple[str, ...]]] = {
 
 
 def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckResult, ...]:
-    """Checks a record. Raises RecordError when its events do not form operations."""
+    """Runs every checker that applies to a record.
+
+    Raises RecordError if the events do not form operations.
+    """
     noted = notes(record.events)
     case = Case(record.header, pair(record.events), noted, budget or Budget())
     names = WORKLOADS.get(record.header.workload)

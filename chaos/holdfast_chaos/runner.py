@@ -58,16 +58,22 @@ RECORD: Final = "record.jsonl"
 VERDICT: Final = "verdict.json"
 NODES: Final = "nodes"
 OVER_S: Final = 90.0
-"""A run may take this much longer than planned, because healing takes time. The limit is the largest of this,
-the planned time again, and ..."""
+"""The minimum time that a run may take beyond its plan, because healing takes time.
+
+The actual allowance is the largest of this value, the planned length, and the sum of the allowances for each
+fault.
+"""
 OVER_A_FAULT_S: Final = 25.0
-"""... this per fault: a node with a damaged disk is reset, joins again and gets its replicas by moves."""
+"""The extra time allowed for each fault.
+
+A node with a damaged disk has to be reset, rejoin, and get its replicas back through moves.
+"""
 QUIET_S: Final = 3.0
-"""Time without faults at the end of a run, at least."""
+"""The minimum time without faults at the end of a run."""
 CONTROLLED_NODE: Final = ("-m", "holdfast_chaos.node")
 WATCHERS: Final = 4
 USERS: Final[dict[str, Any]] = {"cache": CacheUsers, "fleet": FleetUsers, "ttl": TimedUsers}
-"""By workload: who runs beside its clients."""
+"""The additional users that run alongside the clients, by workload."""
 # Small segments and a small budget, so that nodes rotate segments and take snapshots within a run.
 _SETTINGS: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
 
@@ -76,27 +82,31 @@ class RunOptions(NamedTuple):
     """The options of a run, named like those of the command line.
 
     Attributes:
-        seconds: of load and faults, including the fault-free start and end.
-        rate: requests per second of all clients together.
-        hands: operations that each client may have in flight: `--in-flight`.
-        rate_min: answered operations per second, during faults and overall; a run with fewer is VOID.
-        interval: average seconds between the starts of two faults.
-        side_by_side: faults at a time.
-        rest: minimum seconds without a fault, after a fault that was alone.
-        program: Python arguments that run a node; empty: chosen by the nemeses.
-        recovery_ms: writes must succeed within this time after a fault is healed.
-        p99_ms: bound for the latency during a fault that leaves a majority up, outside of elections.
-        command: the command line that repeats the run.
-        hosts: how nodes on hosts are addressed (`host_network.ADDRESSING`); empty: loopback, without TLS.
-        release: the commit whose program the nodes run at first; empty: this checkout.
-        in_order: the nemeses run once, as they are listed.
-        deadline: of each call, in seconds.
-        no_errors: a failed call makes the run INVALID.
-        unary: the clients make unary calls through any node. A stub waits for a paused node until its
-            deadline, so p99_ms is not demanded.
-        max_mib: the namespace gets the default policy and this limit on its bytes; None: CLOCK, no limit.
-        leases: the namespace has leases; with `release`, once the upgrade is finalized.
-        operations_min: answered operations in all; None: `rate_min` for all its seconds.
+        seconds: The planned length of the load, including the fault-free start and end.
+        rate: The requests per second of all clients together.
+        hands: The number of operations that each client may have in flight (`--in-flight`).
+        rate_min: The minimum number of answered operations per second, during faults and overall. A run with
+            fewer is VOID.
+        interval: The average number of seconds between the starts of two faults.
+        side_by_side: The number of faults that may be active at once.
+        rest: The minimum number of quiet seconds before a fault that overlaps no earlier one.
+        program: The Python arguments that run a node. If empty, they are chosen to suit the nemeses.
+        recovery_ms: The time within which writes must succeed after a fault is healed.
+        p99_ms: The latency bound during a fault that leaves a majority up, excluding elections.
+        command: The command line that repeats the run.
+        hosts: How nodes on hosts are addressed (`host_network.ADDRESSING`). If empty, the nodes run on
+            loopback without TLS.
+        release: The release or commit that the nodes run at first. If empty, they run this checkout.
+        in_order: Whether each nemesis runs once, in the order listed.
+        deadline: The deadline of each call, in seconds.
+        no_errors: Whether a failed call makes the run INVALID.
+        unary: Whether the clients make unary calls through any node. A stub waits for a paused node until its
+            deadline, so `p99_ms` is not enforced.
+        max_mib: A size limit for the namespace, which then uses the default eviction policy. If None, it uses
+            CLOCK and has no limit.
+        leases: Whether the namespace uses read leases. With `release`, they are enabled once the upgrade is
+            finalized.
+        operations_min: The minimum total of answered operations. If None, it is `rate_min` times `seconds`.
     """
 
     workload: str = "register"
@@ -135,21 +145,24 @@ class Outcome(NamedTuple):
 
 
 def program_of(options: RunOptions) -> tuple[str, ...]:
-    """The Python arguments that run a node."""
+    """Returns the Python arguments that run a node suitable for the chosen nemeses."""
     if options.program:
         return options.program
     return CONTROLLED_NODE if NEEDS_CONTROL & set(options.nemeses) else PLAIN_NODE
 
 
 def _environment(options: RunOptions) -> dict[str, str]:
-    """Only nemeses that need it get a disk that forgets: it is slower and holds much in memory."""
+    """Returns the environment variables that select `UnsyncedDisk`, if a nemesis needs it.
+
+    Other runs avoid that disk, because it is slower and keeps a lot of data in memory.
+    """
     if not NEEDS_UNSYNCED_DISK & set(options.nemeses):
         return {}
     return {"HOLDFAST_CHAOS_DISK": "unsynced", "HOLDFAST_CHAOS_SEED": str(options.seed)}
 
 
 def header_of(options: RunOptions, plan: Sequence[fault_schedule.Planned]) -> Header:
-    """The record's header: the facts of the run that checkers need."""
+    """Builds the record's header, with the settings that the checkers need."""
     by_rate = int(options.rate_min * options.seconds)
     demands = {
         "operations_min": by_rate if options.operations_min is None else options.operations_min,
@@ -171,7 +184,7 @@ def header_of(options: RunOptions, plan: Sequence[fault_schedule.Planned]) -> He
         "leases": options.leases,
     }
     begun = {fault.name for fault in plan}
-    # A nemesis for which the plan has no time is not demanded; the command line reports it.
+    # A nemesis that does not fit into the plan is not required to fire. The command line warns about it.
     nemeses = tuple(name for name in options.nemeses if name in begun)
     version = holdfast.__version__
     return Header(
@@ -180,7 +193,7 @@ def header_of(options: RunOptions, plan: Sequence[fault_schedule.Planned]) -> He
 
 
 def plan_of(options: RunOptions) -> tuple[fault_schedule.Planned, ...]:
-    """The schedule of faults."""
+    """Generates the run's fault schedule from its seed."""
     kinds = [schedule.KINDS[name] for name in options.nemeses]
     # A short run has a shorter start and end without faults.
     lead, tail = min(2.0, options.seconds / 8), min(5.0, options.seconds / 4)
@@ -191,12 +204,16 @@ def plan_of(options: RunOptions) -> tuple[fault_schedule.Planned, ...]:
 
 
 def expected_load_s(options: RunOptions) -> float:
-    """How long the clients send requests if healing takes no time. No fault is dropped to save time."""
+    """Returns how long the load would last if healing were instant. No fault is dropped to save time."""
     return max(options.seconds, expected_end_s(plan_of(options), options.rest) + QUIET_S)
 
 
 async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = lambda _: None) -> Path:
-    """Runs and writes the record into a new folder. Raises FileExistsError; notes other failures."""
+    """Performs a run in a new folder, and returns the path of its record.
+
+    Raises FileExistsError if the folder exists. Once the cluster has started, errors are written to the
+    record instead of being raised.
+    """
     folder.mkdir(parents=True)  # noqa: ASYNC240 - nothing else runs yet
     plan = plan_of(options)
     header = header_of(options, plan)
@@ -240,7 +257,7 @@ class Users(Protocol):
     """Programs that run beside the clients."""
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
+        """Generates load until the task is cancelled."""
 
 
 class Parts(NamedTuple):
@@ -346,7 +363,7 @@ class Run:
                 await client.aclose()
 
     async def _note_changes(self, client: holdfast.Client, beginning: Sequence[WatchPoint]) -> None:
-        """Notes all changes of the watched keys, which the checker of watches compares with.
+        """Records all changes to the watched keys, as the reference for the watch checker.
 
         If the shards' history no longer has them all, watches cannot be checked.
         """
@@ -364,13 +381,13 @@ class Run:
             self._say(f"{count} changes in the shards' history")
 
     async def _note_shards(self) -> None:
-        """Notes which group serves which keys. Only for runs in which shards stay as they are."""
+        """Records which group serves which keys. This is valid only if the shards never change."""
         for shard in await self._cluster.admin.shards():
             ends = {"start": shard.start.decode(), "end": shard.end.decode()}
             self._recorder.note("shard", ends, group=shard.group)
 
     async def _beginning(self) -> tuple[WatchPoint, ...]:
-        """The first watch point of every shard with watched keys."""
+        """Returns the earliest watch point of every shard that has watched keys."""
         found = []
         last = (PREFIX[:-1] + chr(ord(PREFIX[-1]) + 1)).encode()
         for shard in await self._cluster.admin.shards():
@@ -442,7 +459,10 @@ class Run:
 
 
 def check_run(path: Path, seconds: float | None = None) -> Outcome:
-    """Checks the record of a run and writes the verdict beside it. seconds: limit for all searches."""
+    """Checks the record of a run and writes the verdict next to it.
+
+    `seconds` is the timeout for all searches together.
+    """
     until = None if seconds is None else time.monotonic() + seconds
     record = load(path)
     results = check_record(

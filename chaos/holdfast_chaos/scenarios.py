@@ -6,7 +6,7 @@ unsynced data. All other faults hit the node program as users run it.
 
 `time` judges times to live and locks under every nemesis that leaves the clocks right: `make chaos-time`.
 
-Each part gets a share of the requested time. If the time is short, faults for which the plan has no room are
+Each part gets a share of the requested time. If the time is short, faults that do not fit into the plan are
 left out, and the command line names them. Faults come less often where nodes are down for seconds or restart.
 Nemeses that need a spare node are left out if the cluster has none, those that need proxies on hosts.
 """
@@ -72,7 +72,10 @@ PLACEMENT: Final = (
 )
 DAMAGE: Final = ("torn-tail", "bit-flip-wal", "bit-flip-snapshot", "wiped-disk")
 REPLACEMENT_S: Final = 24.0
-"""After damage, a node is replaced. That copies all data, which grows during a run."""
+"""The interval between faults that damage a disk.
+
+A damaged node has to be replaced, which copies all data, and the data grows during a run.
+"""
 HANDOVERS: Final = ("lead-again", "transfer-leader", "reshape")
 
 
@@ -80,13 +83,15 @@ class Part(NamedTuple):
     """One run of a scenario.
 
     Attributes:
-        share: of the scenario's time.
-        interval: average seconds between the starts of two faults; reduced if time is short.
-        interval_min: the lower limit for that, for faults that take long to heal.
-        side_by_side: faults at a time.
-        hands: multiplies the operations in flight, for operations that take longer or wait during outages.
-        pace: multiplies the requested rate, so that expensive operations do not saturate the machine.
-        nodes_min: raises the requested number of nodes.
+        share: The run's share of the scenario's time.
+        interval: The average number of seconds between the starts of two faults. It is reduced if time is
+            short.
+        interval_min: The lower limit of that interval, for faults that take long to heal.
+        side_by_side: The number of faults that may be active at once.
+        hands: A multiplier for the operations in flight, for operations that take longer or wait during
+            outages.
+        pace: A multiplier for the requested rate, so that expensive operations do not saturate the machine.
+        nodes_min: The minimum number of nodes, which overrides a lower requested number.
     """
 
     workload: str
@@ -129,13 +134,14 @@ SCENARIOS: Final[Mapping[str, tuple[Part, ...]]] = {
 }
 
 PART_S_MIN: Final = 12.0
-"""A shorter run has no time for a fault between its fault-free start and end."""
+"""The minimum length of a run. A shorter one has no time for a fault between its fault-free start and end."""
 
 
 def scenario_runs(scenario: str, base: RunOptions) -> Iterator[tuple[str, RunOptions]]:
-    """The runs of a scenario, each with the name of its folder. Raises KeyError if there is no such scenario.
+    """Yields the folder name and the options for each run of a scenario.
 
-    base: the options that all runs share; its `seconds` are divided among them.
+    `base` holds the options that all runs share, and its `seconds` are divided among them. Raises KeyError if
+    there is no such scenario.
     """
     for number, part in enumerate(SCENARIOS[scenario], 1):
         seconds = round(max(PART_S_MIN, base.seconds * part.share), 1)

@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 FINDINGS_MAX: Final = 20
-"""Findings kept per checker. The rest are only counted."""
+"""The maximum number of findings kept per checker. The rest are only counted."""
 
 _LABELS: Final = {
     "acknowledged": "acknowledged writes",
@@ -43,11 +43,11 @@ _LABELS: Final = {
     "sums": "sums checked",
     "under_wrong_clocks": "answers while a clock was wrong",
 }
-"""For figures whose name, a stable JSON key, does not explain itself."""
+"""Readable labels for the stats whose names, which are stable JSON keys, are not self-explanatory."""
 
 
 def label_of(figure: str) -> str:
-    """The name of a figure in words for people."""
+    """Returns the human-readable label for the name of a statistic."""
     return _LABELS.get(figure, figure.replace("_", " "))
 
 
@@ -64,13 +64,13 @@ _ORDER: Final = (Verdict.INVALID, Verdict.UNKNOWN, Verdict.VOID, Verdict.VALID)
 
 
 class Finding(NamedTuple):
-    """One piece of evidence.
+    """The evidence for one violation, or for one reason why a run does not count.
 
     Attributes:
-        rule: the broken rule, or the reason why it could not be checked: a short, fixed text.
-        message: what was expected, and what happened.
-        key: the key concerned; empty if the finding is not about one key.
-        story: the operations that show it, one per line.
+        rule: A short, fixed name for the broken rule, or for the reason why it could not be checked.
+        message: What was expected, and what happened.
+        key: The affected key, or an empty string if the finding is not about one key.
+        story: The operations that demonstrate the finding, one per line.
     """
 
     rule: str
@@ -83,11 +83,11 @@ class CheckResult(NamedTuple):
     """The result of one checker.
 
     Attributes:
-        checker: its name.
-        verdict: see the module.
-        findings: the evidence; empty when VALID.
-        found: the number of findings, including those that were not kept.
-        figures: how much was checked, by name.
+        checker: The name of the checker.
+        verdict: The most serious verdict that any finding leads to.
+        findings: The evidence, which is empty if the verdict is VALID.
+        found: The number of findings, including those that were not kept.
+        figures: Named stats on how much was checked.
     """
 
     checker: str
@@ -98,7 +98,7 @@ class CheckResult(NamedTuple):
 
     @property
     def checked(self) -> str:
-        """The figures as text, without tables."""
+        """The stats as one line of text, leaving out tables."""
         shown = ((name, value) for name, value in self.figures.items() if not isinstance(value, list))
         return ", ".join(f"{label_of(name)}: {value}" for name, value in shown)
 
@@ -111,14 +111,14 @@ def conclude(
     missing: Iterable[Finding] = (),
     figures: Mapping[str, Any] | None = None,
 ) -> CheckResult:
-    """The result that follows from the findings.
+    """Builds a checker's result, choosing the verdict from the kinds of findings.
 
     Args:
-        checker: its name.
-        violations: broken promises.
-        undecided: questions that the checker could not answer.
-        missing: events without which the run proves nothing.
-        figures: how much was checked.
+        checker: The name of the checker.
+        violations: The broken promises, which lead to INVALID.
+        undecided: The questions that the checker could not answer, which lead to UNKNOWN.
+        missing: The events without which the run proves nothing, which lead to VOID.
+        figures: Named stats on how much was checked.
     """
     kinds = ((Verdict.INVALID, violations), (Verdict.UNKNOWN, undecided), (Verdict.VOID, missing))
     evidence = [(verdict, tuple(findings)) for verdict, findings in kinds]
@@ -128,13 +128,13 @@ def conclude(
 
 
 def overall(results: Iterable[CheckResult]) -> Verdict:
-    """The verdict of a run, from the results of its checkers."""
+    """Combines the results of all checkers into the verdict of the run."""
     verdicts = {result.verdict for result in results}
     return next((verdict for verdict in _ORDER if verdict in verdicts), Verdict.VOID)
 
 
 def as_json(results: Iterable[CheckResult]) -> dict[str, Any]:
-    """The results in their stable JSON form."""
+    """Converts results to their stable JSON form."""
     every = tuple(results)
     return {
         "verdict": overall(every).value,

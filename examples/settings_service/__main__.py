@@ -24,7 +24,7 @@ SETTINGS_EACH = 20
 
 @contextmanager
 def started(*arguments: object) -> Iterator[str]:
-    """Runs a Python module during the block, which begins with its first line."""
+    """Runs a Python module for the duration of the block, and yields its first line of output."""
     with subprocess.Popen(
         [sys.executable, "-m", *map(str, arguments)], stdout=subprocess.PIPE, text=True
     ) as child:

@@ -1,4 +1,7 @@
-"""Sends requests at a fixed rate, whether or not the service keeps up. A few devices are asked for most."""
+"""Sends requests at a fixed rate, whether or not the service keeps up.
+
+A few devices get most of the requests.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,20 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Second(NamedTuple):
-    """What happened in one second. Latencies count from when a request was due."""
+    """The database queries and request latencies of one second.
+
+    Latencies count from when a request was due.
+    """
 
     queries: int
     latencies_ms: list[float]
 
 
 async def exchange(connection: Connection, request: str, body: str = "") -> tuple[int, bytes]:
-    """The status and the body of the answer. A client of a library would take more CPU than the service."""
+    """Sends an HTTP request and returns the status and body of the response.
+
+    An HTTP client library would use more CPU than the service itself.
+    """
     reader, writer = connection
     writer.write(
         f"{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
@@ -46,7 +55,7 @@ async def arrivals(keys: int, rate: int, write_share: float) -> AsyncIterator[tu
 
 
 async def measure(port: int, devices: int, rate: int, seconds: int) -> list[Second]:
-    """Raises OSError if a request fails."""
+    """Loads the service and returns the measurements for each second. Raises OSError if a request fails."""
     idle: asyncio.LifoQueue[Connection] = asyncio.LifoQueue()
     for _ in range(CONNECTIONS):
         idle.put_nowait(await asyncio.open_connection("127.0.0.1", port))

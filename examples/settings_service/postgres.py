@@ -21,11 +21,11 @@ def free_port() -> int:
 
 
 class Postgres:
-    """Runs during a `with` block."""
+    """A temporary PostgreSQL server that runs for the duration of a `with` block."""
 
     def __enter__(self) -> Self:
         self._folder, self._port = Path(tempfile.mkdtemp(prefix="postgres-")), free_port()
-        # Only by its socket in the folder: it asks for no password.
+        # The server asks for no password, so it listens only on a Unix socket in the folder.
         self.url = f"postgresql+psycopg://example@/postgres?host={self._folder}&port={self._port}"
         if _USER:
             shutil.chown(self._folder, _USER)
@@ -41,11 +41,14 @@ class Postgres:
 
     @property
     def pid(self) -> int:
-        """Of the running server."""
+        """The process id of the running server."""
         return int((self._folder / "data/postmaster.pid").read_text().split()[0])
 
     def remove_locks(self) -> None:
-        """After a kill. The server would wait for its old process to be reaped, which may never happen."""
+        """Removes the lock files that a killed server has left behind.
+
+        Otherwise a new server would wait for the old process to be reaped, which may never happen.
+        """
         (self._folder / "data/postmaster.pid").unlink()
         (self._folder / f".s.PGSQL.{self._port}.lock").unlink()
 

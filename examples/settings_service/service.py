@@ -50,7 +50,7 @@ _READ = (
 
 
 class Devices:
-    """Every request goes to the database."""
+    """Reads and writes device settings directly in the database."""
 
     def __init__(self, url: str) -> None:
         self.engine = sql.create_engine(url, pool_size=10)
@@ -75,7 +75,10 @@ class Devices:
 
 
 class CachedDevices(Devices):
-    """Reads come from memory. Other processes see a write within a second, this one at once."""
+    """Caches device settings in memory.
+
+    This process sees a write immediately, and others see it within a second.
+    """
 
     def __init__(self, url: str, client: holdfast.Client) -> None:
         super().__init__(url)
@@ -92,7 +95,7 @@ class CachedDevices(Devices):
 
 
 class Statuses:
-    """A report is answered when its row is committed, and fails while the database is down."""
+    """Commits each status report to the database before responding, and fails while it is down."""
 
     def __init__(self, engine: sql.Engine) -> None:
         self.engine = engine
@@ -117,7 +120,7 @@ class Statuses:
 
 
 class StatusesBehind(Statuses):
-    """A report is answered when the cluster has it. A write-behind job for `status/` stores the row."""
+    """Stores status reports in the cluster. A write-behind job for `status/` writes the rows."""
 
     def __init__(self, engine: sql.Engine, client: holdfast.Client) -> None:
         super().__init__(engine)
@@ -131,7 +134,7 @@ class StatusesBehind(Statuses):
 
 
 class Answering(web.RequestHandler):
-    """Answers 503 in an outage, without a traceback for each request."""
+    """A base handler that responds with 503 in an outage, without logging a traceback each time."""
 
     def write_error(self, status_code: int, **details: Any) -> None:
         self.set_status(503 if isinstance(details["exc_info"][1], _OUTAGES) else status_code)
@@ -142,7 +145,7 @@ class Answering(web.RequestHandler):
 
 
 class StatusHandler(Answering):
-    """The reports of devices."""
+    """Reads and accepts the status reports of devices."""
 
     def initialize(self, statuses: Statuses) -> None:
         self.statuses = statuses
@@ -162,7 +165,7 @@ class StatusHandler(Answering):
 
 
 class Handler(Answering):
-    """The other routes."""
+    """Reads and updates the settings of devices, and reports the number of database queries."""
 
     def initialize(self, devices: Devices) -> None:
         self.devices = devices

@@ -24,7 +24,7 @@ REPORT_EVERY_S = 1.0
 
 
 def holdfast(command: str) -> None:
-    """Shows a command and its output."""
+    """Runs a `holdfast` command, and prints the command and its output."""
     print(f"$ holdfast {command}", flush=True)
     words = [sys.executable, "-m", "holdfast.cli", *shlex.split(command)]
     ended = subprocess.run(words, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -38,7 +38,10 @@ async def ask(port: int, request: str, body: object = "") -> tuple[int, bytes]:
 
 
 class Fleet:
-    """Each device reports its uptime, which grows. accepted: its last one that the service has answered."""
+    """Simulated devices that report their growing uptime.
+
+    `accepted` holds the last uptime that the service accepted from each device.
+    """
 
     def __init__(self, port: int, devices: int) -> None:
         self.port, self.devices = port, devices
@@ -46,7 +49,7 @@ class Fleet:
         self._uptime = 0
 
     async def report(self, phase: str, times: int, query: str = "") -> None:
-        """All devices report some times, evenly spread."""
+        """Sends `times` evenly spread reports from every device, and prints how many were accepted."""
         answers: Counter[int] = Counter()
 
         async def one(device: int) -> None:
@@ -78,7 +81,10 @@ async def without(fleet: Fleet, database: postgres.Postgres) -> None:
 
 
 async def behind(fleet: Fleet, database: postgres.Postgres, engine: sql.Engine, outage_s: int) -> int:
-    """Returns the number of rows that differ from their device's last report."""
+    """Demonstrates a database outage with write-behind.
+
+    Returns the number of rows that differ from their device's last report.
+    """
     await fleet.report("PostgreSQL runs", 2)
     database.stop()
     await fleet.report("PostgreSQL is stopped", outage_s)

@@ -23,7 +23,7 @@ def _attempt(call: Callable[..., Any], *arguments: object) -> Any:
 
 
 class IgnoreErrors(ProxyBackend):
-    """Without it, every request fails while Redis is down."""
+    """Treats Redis errors as misses. Otherwise every request would fail while Redis is down."""
 
     def get_serialized(self, key: str) -> Any:
         return _attempt(self.proxied.get_serialized, key)

@@ -45,11 +45,11 @@ caches.create_connection("default")  # imports the backend now, not in the first
 
 
 class Product(models.Model):  # noqa: DJ008
-    """The table of `tables.py`."""
+    """The Django model for the table defined in `tables.py`."""
 
     price = models.IntegerField()
 
-    class Meta:  # noqa: D106
+    class Meta:
         app_label, db_table = "shop", "products"
 
 

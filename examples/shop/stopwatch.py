@@ -14,7 +14,7 @@ _report: ContextVar[dict[str, Any]] = ContextVar("report")
 
 @contextmanager
 def cache_time() -> Iterator[dict[str, Any]]:
-    """Around a call of the cache. Yields the fields that the answer gets."""
+    """Times a cache call in the block, and yields the measurements to include in the response."""
     report = {"worker": os.getpid(), "loaded": False, "cache_s": 0.0}
     _report.set(report)
     began = time.monotonic()
@@ -26,7 +26,7 @@ def cache_time() -> Iterator[dict[str, Any]]:
 
 @contextmanager
 def database_time() -> Iterator[None]:
-    """Around a load. Its time does not count."""
+    """Marks the block as a database load, and excludes its duration from the cache time."""
     report, began = _report.get(), time.monotonic()
     yield
     report["loaded"] = True

@@ -5,11 +5,11 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 
 class Base(DeclarativeBase):
-    """Holds the metadata."""
+    """The declarative base, which holds the table metadata."""
 
 
 class Product(Base):
-    """Its price only rises, so a reader can tell which of two rows is older."""
+    """A product whose price only rises, so that a reader can tell which of two rows is older."""
 
     __tablename__ = "products"
 

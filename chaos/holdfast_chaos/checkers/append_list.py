@@ -14,7 +14,7 @@ longest list that was read of a key gives the order of its elements. Rules:
 - *stale*: a LINEARIZABLE read shows at least what was read or acknowledged before it began; a SESSION read
   shows at least what its own session had read or written.
 
-What it cannot see: appends that no later read covers (the figure `never_read` counts them).
+What it cannot see: appends that no later read covers (the statistic `never_read` counts them).
 
 In the record: `append` of an element, unique for its key, and `read` of a list.
 Source: Kingsbury & Alvaro 2020 (Elle), list-append, with the real-time order of its strict variant.
@@ -31,7 +31,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 def check(operations: Iterable[Operation]) -> CheckResult:
-    """Checks every list."""
+    """Checks the appends and reads of every list in a history."""
     lists: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.f in ("append", "read"):
@@ -104,7 +104,7 @@ class _List:
                     yield self._finding(rule, f"{element!r} was read, but {why}", *story)
 
     def _in_time(self) -> Iterator[Finding]:
-        """One sweep over time. An operation must see what had ended before it began."""
+        """Checks in one sweep that each operation sees everything that ended before it began."""
         edges = [(o.start_ns, 0, i) for i, o in enumerate(self.operations)]
         edges += [(o.end_ns, 1, i) for i, o in enumerate(self.operations) if o.end_ns != FOREVER and o.is_ok]
         last = -1  # the highest position that was read or acknowledged
@@ -135,7 +135,7 @@ class _List:
     def _begun(
         self, operation: Operation, last: int, by: Operation | None, own: tuple[int, Operation] | None
     ) -> Iterator[Finding]:
-        """Checks what an operation had to see, or to come after, when it began."""
+        """Checks an operation against the list positions that were known when it began."""
         position = self._position(operation)
         if operation.f == "append":
             if position is not None and position <= last and by is not None:
@@ -159,13 +159,13 @@ class _List:
             yield self._finding("stale", message, seen_by, operation)
 
     def _shows_all(self, operation: Operation) -> bool:
-        """Whether its position or result must include everything acknowledged before it began."""
+        """Returns whether the operation must reflect every append acknowledged before it began."""
         if operation.f == "append":
             return self._position(operation) is not None  # earlier elements must come before it
         return operation.is_ok and operation.level == "LINEARIZABLE"
 
     def _position(self, operation: Operation) -> int | None:
-        """Of an append: the position of its element. Of a read: the last position that it shows."""
+        """Returns the position of an append's element, or the last position that a read shows."""
         if operation.f == "append":
             return self.positions.get(operation.argument)
         return len(operation.result or ()) - 1

@@ -45,7 +45,7 @@ from holdfast_chaos.history.record import Event, RecordError
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 RECOVERY_MS_MAX: Final = 2000.0
-"""Default bound: writes succeed again this long after a fault is healed."""
+"""The default limit on the time from healing a fault to the first successful operation."""
 OUTAGE_MS: Final = 500.0
 
 
@@ -53,9 +53,9 @@ class Fault(NamedTuple):
     """A fault that was injected.
 
     Attributes:
-        proofs: how often the nemesis saw that it had an effect.
-        is_minority: a majority of every group stayed up and connected.
-        evidence: the text of the first proof.
+        proofs: How often the nemesis observed that the fault had an effect.
+        is_minority: Whether a majority of every group stayed up and connected.
+        evidence: The text of the first proof.
     """
 
     name: str
@@ -67,16 +67,18 @@ class Fault(NamedTuple):
 
 
 class Demands(NamedTuple):
-    """What a run must show.
+    """The availability thresholds that a run must meet.
 
     Attributes:
-        recovery_ms: maximum time from healing to the first success.
-        minority_gap_ms: maximum time without a success during a minority fault; None: only measured.
-        p99_ms: maximum p99 during a minority fault, outside of elections; None: only measured.
-        operations_min: answered operations in total.
-        rate_min: answered operations per second during the faults; without faults, during the run.
-        ok_share_min: the share of answered operations before, during and after the faults, each.
-        nemeses: each of these must have had an effect.
+        recovery_ms: The maximum time from healing to the first success.
+        minority_gap_ms: The maximum time without a success during a minority fault, or None for no limit.
+        p99_ms: The maximum p99 during a minority fault, excluding elections, or None for no limit.
+        operations_min: The minimum total of answered operations.
+        rate_min: The minimum number of answered operations per second during the faults, or during the whole
+            run if it has no faults.
+        ok_share_min: The minimum share of answered operations in each phase: before, during and after the
+            faults.
+        nemeses: The nemeses that must have had an effect.
     """
 
     recovery_ms: float = RECOVERY_MS_MAX
@@ -89,7 +91,10 @@ class Demands(NamedTuple):
 
 
 def faults_of(notes: Iterable[Event], end_ns: int) -> tuple[Fault, ...]:
-    """The faults in the notes, in order. One that was never healed lasts until the end."""
+    """Returns the faults in the notes, ordered by their start.
+
+    A fault that was never healed lasts until `end_ns`.
+    """
     begun: dict[Any, Event] = {}
     proofs: dict[Any, list[str]] = {}
     found: list[Fault] = []
@@ -117,7 +122,7 @@ def _fault(begin: Event, healed_ns: int, proofs: Sequence[str]) -> Fault:
 def check(
     operations: Iterable[Operation], notes: Iterable[Event] = (), demands: Demands | None = None
 ) -> CheckResult:
-    """Checks the run as a whole."""
+    """Checks that a run meets the thresholds for recovery, latency and throughput."""
     wanted = demands or Demands()
     every, noted = tuple(operations), tuple(notes)
     end_ns = max((o.reply.time_ns for o in every if o.reply is not None), default=0)
@@ -149,13 +154,13 @@ def check(
 
 
 class Rate(NamedTuple):
-    """How many operations were answered.
+    """The throughput of a run.
 
     Attributes:
-        answered: in the whole run.
-        answered_per_s: during the faults.
-        outage_s: seconds of outages during the faults.
-        answered_per_s_outside_outages: during the faults, without the outages.
+        answered: The number of operations answered in the whole run.
+        answered_per_s: The rate of answers during the faults.
+        outage_s: The total length of the outages during the faults.
+        answered_per_s_outside_outages: The rate of answers during the faults, excluding the outages.
     """
 
     answered: int
@@ -165,7 +170,7 @@ class Rate(NamedTuple):
 
 
 def rate_of(operations: Sequence[Operation], faults: Sequence[Fault]) -> Rate:
-    """Measures the rate during the faults; without faults, over the whole run."""
+    """Measures throughput during the faults, or over the whole run if there were none."""
     answered = [o for o in operations if is_answered(o)]
     times = sorted(o.end_ns for o in answered)
     begin = faults[0].begin_ns if faults else min((o.start_ns for o in operations), default=0)
@@ -186,14 +191,14 @@ def rate_of(operations: Sequence[Operation], faults: Sequence[Fault]) -> Rate:
 
 
 def _is_alone(faults: Sequence[Fault], i: int) -> bool:
-    """Whether no other fault overlapped it."""
+    """Returns whether fault `i` overlaps no other fault."""
     mine = faults[i]
     others = (fault for j, fault in enumerate(faults) if j != i)
     return not any(o.begin_ns < mine.healed_ns and o.healed_ns > mine.begin_ns for o in others)
 
 
 def _until(faults: Sequence[Fault], i: int, end_ns: int) -> int:
-    """The end of the quiet time after fault `i`."""
+    """Returns the time at which the quiet period after fault `i` ends."""
     healed_ns = faults[i].healed_ns
     others = [f for j, f in enumerate(faults) if j != i]
     if any(f.begin_ns <= healed_ns < f.healed_ns for f in others):
@@ -202,14 +207,17 @@ def _until(faults: Sequence[Fault], i: int, end_ns: int) -> int:
 
 
 def gap_ns(times: Sequence[int], begin_ns: int, end_ns: int) -> int:
-    """The longest time within [begin_ns, end_ns] without a success. times: of successes, sorted."""
+    """Returns the longest time within [begin_ns, end_ns] without a success.
+
+    `times` holds the times of the successes, in ascending order.
+    """
     inside = times[bisect_left(times, begin_ns) : bisect_right(times, end_ns)]
     edges = [begin_ns, *inside, end_ns]
     return max((after - before for before, after in pairwise(edges)), default=0)
 
 
 def recovery_ns(times: Sequence[int], healed_ns: int) -> int | None:
-    """The time from healing to the first success; None: there was none."""
+    """Returns the time from healing to the first success, or None if nothing succeeded."""
     at = bisect_left(times, healed_ns)
     return times[at] - healed_ns if at < len(times) else None
 
@@ -234,7 +242,7 @@ def _figures(
 def _slow(fault: Fault, kind: str, times: Sequence[int], until_ns: int, wanted: Demands) -> Iterator[Finding]:
     recovered = recovery_ns(times, fault.healed_ns)
     bound_ns = int(wanted.recovery_ms * 1e6)
-    # The promise needs that much quiet time.
+    # The bound applies only if the quiet period after the fault is longer than the bound.
     if until_ns - fault.healed_ns > bound_ns and (recovered is None or recovered > bound_ns):
         took = (
             "none succeeded" if recovered is None else f"the first succeeded after {recovered / 1e6:.0f} ms"
@@ -290,7 +298,7 @@ def _too_little(
 
 
 def _is_overtaken(faults: Sequence[Fault], i: int) -> bool:
-    """Whether it had no effect, and another fault overlapped it."""
+    """Returns whether fault `i` had no effect and overlapped another fault."""
     return not faults[i].proofs and not _is_alone(faults, i)
 
 

@@ -27,13 +27,13 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 def check(
     operations: Iterable[Operation], accounts: Sequence[str], balance: int, *, overdraft: bool = False
 ) -> CheckResult:
-    """Checks every bank. Each key is one bank.
+    """Checks the balances in every read of every bank. Each key is one bank.
 
     Args:
-        operations: of a record.
-        accounts: the names of the accounts, the same in every bank.
-        balance: the initial balance of each account.
-        overdraft: whether a balance may be negative.
+        operations: The operations of a record.
+        accounts: The names of the accounts, which are the same in every bank.
+        balance: The initial balance of each account.
+        overdraft: Whether a balance may be negative.
     """
     banks: dict[str, list[Operation]] = {}
     for operation in operations:

@@ -1,7 +1,7 @@
-"""Calls: no caller saw an error. Only for runs whose header has the setting `no_errors`.
+"""Checks that no caller saw an error, in runs whose header has the setting `no_errors`.
 
-A condition that did not hold is an answer. Every other refusal is a *failed call*, like an unknown outcome,
-and like a write that took effect but whose result was lost.
+A condition that did not hold counts as an answer. Every other refusal is a *failed call*. So is an unknown
+outcome, and so is a write that took effect but whose result was lost.
 """
 
 from __future__ import annotations

@@ -26,7 +26,10 @@ _BROKEN = {"stuck": "stuck", "served": "served damage", "lost": "lost plan"}
 
 
 def check(notes: Iterable[Event], *, has_end: bool) -> CheckResult:
-    """Checks the run. has_end: a finished run has a note `end`."""
+    """Checks that the run finished and that the cluster recovered.
+
+    If `has_end` is true, the run counts as finished only if it has an `end` note.
+    """
     violations: list[Finding] = []
     missing: list[Finding] = []
     ended = not has_end

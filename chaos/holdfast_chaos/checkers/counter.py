@@ -29,7 +29,7 @@ class Sums:
     """Bounds for a sum at any time: additions that certainly counted by then, and those that may have."""
 
     def __init__(self, adds: Iterable[tuple[Operation, int]]) -> None:
-        """adds: (operation, amount); refused ones are ignored."""
+        """Indexes the (operation, amount) pairs by time, ignoring refused operations."""
         every = [(o, by) for o, by in adds if o.outcome is not Type.FAIL]
         self._begun = _Running((o.start_ns, by) for o, by in every)
         self._begun_down = _Running((o.start_ns, by) for o, by in every if by < 0)
@@ -37,14 +37,14 @@ class Sums:
         self._sure_down = _Running((o.end_ns, by) for o, by in every if o.is_ok and by < 0)
 
     def bounds(self, start_ns: int, end_ns: int) -> tuple[int, int]:
-        """The smallest and the largest sum that may be seen in [start_ns, end_ns]."""
+        """Returns the smallest and the largest sum that may be seen in [start_ns, end_ns]."""
         sure_up = self._sure.before(start_ns) - self._sure_down.before(start_ns)
         begun_up = self._begun.until(end_ns) - self._begun_down.until(end_ns)
         return sure_up + self._begun_down.until(end_ns), begun_up + self._sure_down.before(start_ns)
 
 
 class _Running:
-    """A running sum over time, of (time, amount)."""
+    """A running sum over time, built from (time, amount) pairs."""
 
     def __init__(self, steps: Iterable[tuple[int, int]]) -> None:
         ordered = sorted(steps)

@@ -41,7 +41,7 @@ _STRONG: Final = frozenset({"SESSION", "LINEARIZABLE"})
 class _Floor(NamedTuple):
     """The lowest revision that must be seen, and the operation that saw it.
 
-    A half marks a delete of unknown revision, which is newer than the revision below it.
+    A value of n + 0.5 stands for a delete whose revision is unknown, but is greater than n.
     """
 
     at: float
@@ -49,7 +49,7 @@ class _Floor(NamedTuple):
 
 
 class _Seen:
-    """What one session has seen."""
+    """The highest revisions and applied indexes that one session has seen."""
 
     __slots__ = ("indexes", "keys", "revisions")
 
@@ -73,7 +73,7 @@ def _raise(floors: dict[str, _Floor] | dict[int, _Floor], name: str | int, floor
 
 
 class _Needs(NamedTuple):
-    """What the session of an operation had seen when it began."""
+    """The revisions and indexes that an operation's session had seen when the operation began."""
 
     keys: dict[str, _Floor]
     indexes: dict[int, _Floor]
@@ -81,7 +81,7 @@ class _Needs(NamedTuple):
 
 
 class _Removals:
-    """When a key may have disappeared."""
+    """The deletes, expiries and evictions that can explain why a key is absent."""
 
     def __init__(self, operations: Iterable[Operation], *, evicting: bool) -> None:
         self._deletes: dict[str, list[tuple[int, int | None]]] = {}
@@ -97,7 +97,7 @@ class _Removals:
                     self._deletes.setdefault(change.key, []).append((operation.start_ns, change.revision))
 
     def explain(self, key: str, floor: float, end_ns: int) -> float | None:
-        """The lowest revision that explains why the key was absent by `end_ns`; None: nothing explains it.
+        """Returns the lowest revision that explains the key's absence by `end_ns`, if there is one.
 
         The floor itself may be the revision of a delete.
         """
@@ -119,14 +119,14 @@ class _Acknowledged:
         self._floors: dict[str, list[_Floor]] = {}
 
     def add(self, key: str, end_ns: int, floor: _Floor) -> None:
-        """Must be called in the order of time."""
+        """Records an acknowledged revision. Calls must be made in chronological order."""
         floors = self._floors.setdefault(key, [])
         if not floors or floor.at > floors[-1].at:
             floors.append(floor)
             self._times.setdefault(key, []).append(end_ns)
 
     def before(self, key: str, at_ns: int) -> _Floor | None:
-        """The revision acknowledged before `at_ns`."""
+        """Returns the key's greatest revision that was acknowledged before `at_ns`, if any."""
         at = bisect_left(self._times.get(key, ()), at_ns)
         return self._floors[key][at - 1] if at else None
 
@@ -252,13 +252,13 @@ def check(
     slack_ms: float = 0.0,
     evicting: bool = False,
 ) -> CheckResult:
-    """Checks every session, and the age of every read.
+    """Checks the guarantees of every session, and the age of every read.
 
     Args:
-        operations: of a record.
-        notes: of the same record; only those named `token` are used.
-        slack_ms: possible error of the clocks in a bound.
-        evicting: whether keys may be evicted at any time.
+        operations: The operations of a record.
+        notes: The notes of the same record. Only `token` notes are used.
+        slack_ms: The clock error to tolerate when checking a staleness bound.
+        evicting: Whether keys may be evicted at any time.
     """
     every = tuple(operations)
     sweep = _Sweep(every, slack_ms, evicting=evicting)

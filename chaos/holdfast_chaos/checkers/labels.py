@@ -30,7 +30,7 @@ NOTES: Final = (SET, FOUND)
 
 
 def check(notes: Iterable[Event]) -> CheckResult:
-    """Checks what the operator set and read."""
+    """Checks that every read of the labels reflects the changes acknowledged before it."""
     expected: dict[str, str] = {}
     possible: dict[str, set[str]] = {}
     violations: dict[str, Finding] = {}

@@ -26,10 +26,13 @@ from holdfast_chaos.history.operation import Ending, Operation
 from holdfast_chaos.history.record import Event
 
 NOTED_LATE_MS: Final = 1000.0
-"""A new leader is noted within this time: polls come five times a second and take half a second at most."""
+"""The longest delay before the harness records a new leader.
+
+It polls five times a second, and a poll takes at most half a second.
+"""
 GAP_MS_MAX: Final = 5000.0
 OPERATIONS_MIN: Final = 100
-"""With fewer operations a p99 would only be the slowest one."""
+"""The minimum sample size for a p99, below which it would just be the slowest operation."""
 _SINCE_NS: Final = int(NOTED_LATE_MS * 1e6)
 _LONGEST_NS: Final = int(GAP_MS_MAX * 1e6)
 
@@ -42,7 +45,11 @@ class Gap(NamedTuple):
 
 
 class Latency(NamedTuple):
-    """Of the operations in a fault. p99_ms: without election gaps; p99_all_ms: with them; None: none."""
+    """The latency of the operations that began during a fault.
+
+    `p99_ms` excludes election gaps, and `p99_all_ms` includes them. Both are None if there were no
+    operations.
+    """
 
     operations: int
     p99_ms: float | None
@@ -56,12 +63,12 @@ class _Shard(NamedTuple):
 
 
 def is_answered(operation: Operation) -> bool:
-    """Whether the cluster reported a definite outcome: it took effect, or its condition did not hold."""
+    """Returns whether the operation either succeeded or was told that its condition failed."""
     return operation.ending in (Ending.OK, Ending.CONDITION_NOT_MET)
 
 
 def is_answered_by_leader(operation: Operation) -> bool:
-    """Whether its answer proves that a leader with a quorum existed."""
+    """Returns whether the operation's answer proves that a leader with a quorum existed."""
     return is_answered(operation) and (operation.is_write or operation.level == "LINEARIZABLE")
 
 
@@ -102,7 +109,7 @@ class Elections:
         return found
 
     def outside_ns(self, operation: Operation) -> int:
-        """The latency of an operation with a reply, without the election gaps of its group."""
+        """Returns the latency of a completed operation, minus the election gaps of its group."""
         assert operation.reply is not None
         begin, end = operation.start_ns, operation.reply.time_ns
         took = end - begin
@@ -112,7 +119,10 @@ class Elections:
         return took - sum(max(0, min(end, gap.end_ns) - max(begin, gap.begin_ns)) for gap in gaps)
 
     def inside(self, operations: Sequence[Operation], begin_ns: int, end_ns: int) -> Latency:
-        """Of the operations that began in [begin_ns, end_ns). operations: in the order of their invokes."""
+        """Measures the latency of the operations that began in [begin_ns, end_ns).
+
+        `operations` must be sorted by start time.
+        """
         first = bisect_left(operations, begin_ns, key=lambda o: o.start_ns)
         last = bisect_left(operations, end_ns, key=lambda o: o.start_ns)
         closed = [(o, o.reply) for o in operations[first:last] if o.reply is not None]
@@ -124,7 +134,7 @@ class Elections:
 
 
 def _gap_at(times: Sequence[int], noted_ns: int) -> Gap | None:
-    """The longest time without an answer just before a note of a new leader; None: there is none."""
+    """Returns the longest period without an answer just before a new leader was noted, if any."""
     first = max(0, bisect_left(times, noted_ns - _SINCE_NS) - 1)
     near = times[first : bisect_right(times, noted_ns) + 1]
     begin, end = max(pairwise(near), key=lambda pair: pair[1] - pair[0], default=(0, 0))

@@ -1,6 +1,7 @@
-"""Counts the reads that a lease has served. Without any, a run with leases proves nothing about them.
+"""Counts the reads that were served by a lease.
 
-Whether those reads were right is for the checkers of the workload.
+A run without such reads proves nothing about leases. The workload's own checkers decide whether the reads
+were correct.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 def check(operations: Iterable[Operation]) -> CheckResult:
-    """VOID if a lease has served no read."""
+    """Counts the reads served by a lease, and returns VOID if there were none."""
     replies = (each.reply for each in operations if each.reply is not None)
     proofs = [bool(reply.by_lease) for reply in replies if reply.level == "LINEARIZABLE"]
     figures = {"linearizable_reads": len(proofs), "served_by_a_lease": sum(proofs)}

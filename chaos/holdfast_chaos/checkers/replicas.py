@@ -34,11 +34,11 @@ from holdfast_chaos.history.record import Event
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 NOTES: Final = ("digest", "entry", "leader", "durable", "frozen", "disks")
-"""The notes about replicas."""
+"""The names of the notes that describe replicas."""
 
 
 def check(notes: Iterable[Event]) -> CheckResult:
-    """Checks the notes about replicas. VOID if no two nodes could be compared."""
+    """Checks that the replicas agree, and returns VOID if no two nodes could be compared."""
     every = [note for note in notes if note.f in NOTES]
     # The placement group changes so rarely that its replicas nearly always agree, so it does not count as
     # compared.
@@ -68,7 +68,7 @@ def check(notes: Iterable[Event]) -> CheckResult:
 
 
 _Named = Iterator[tuple[tuple[int, ...], Any, int]]
-"""(what must be the same on all nodes, its value on this node, the node)."""
+"""An iterator of (an item that all nodes must agree on, its value on one node, that node)."""
 
 
 def _digests(notes: Iterable[Event]) -> _Named:
@@ -124,7 +124,7 @@ def _forgotten(notes: Iterable[Event]) -> Iterator[Finding]:
 
 
 def _unsound(groups: Mapping[str, Any], disks: Mapping[str, Any]) -> Iterator[Finding]:
-    """What a group had reported before all nodes stopped, but a majority of disks does not hold.
+    """Finds terms and commits that were reported before a freeze but are on no majority of disks.
 
     The creation of a replica is not checked: its first term has no votes, and its initial state was committed
     in the group that it continues.
@@ -158,6 +158,6 @@ def _unsound(groups: Mapping[str, Any], disks: Mapping[str, Any]) -> Iterator[Fi
 
 
 def _term_at(log: Mapping[str, Any], index: int) -> int | None:
-    """The term of an entry; None: a snapshot covers it, or the dump no longer shows it."""
+    """Returns the term of an entry, or None if a snapshot covers it or the dump omits it."""
     terms = [term for first, term in log["terms"] if first <= index]
     return terms[-1] if terms and index > log["base"] else None

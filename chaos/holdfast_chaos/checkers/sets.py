@@ -26,7 +26,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 def check(operations: Iterable[Operation]) -> CheckResult:
-    """Checks every set."""
+    """Checks that every set keeps its acknowledged elements and gains no others."""
     sets: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.f in ("add", "read"):
@@ -53,7 +53,7 @@ def _strangers(key: str, own: list[Operation], reads: list[Operation]) -> Iterat
     for operation in own:
         if operation.f == "add":
             adds.setdefault(operation.argument, []).append(operation)
-    fine: set[Any] = set()  # elements whose origin is checked: they are valid in every later read too
+    fine: set[Any] = set()  # elements with a verified origin, which are valid in later reads too
     reported: set[tuple[str, Any]] = set()
     for read in sorted(reads, key=lambda read: read.end_ns):
         fresh = set(read.result) - fine
@@ -74,7 +74,7 @@ def _strangers(key: str, own: list[Operation], reads: list[Operation]) -> Iterat
 
 
 def _origin(read: Operation, adds: list[Operation]) -> tuple[str, str]:
-    """The rule that an element of a read breaks, and why; empty: none."""
+    """Returns the rule that an element of a read breaks and the reason, or two empty strings."""
     begun = [add for add in adds if add.outcome is not Type.FAIL]
     if not adds:
         return "never added", "no client added it"
@@ -86,7 +86,7 @@ def _origin(read: Operation, adds: list[Operation]) -> tuple[str, str]:
 
 
 def _losses(key: str, own: list[Operation], reads: list[Operation]) -> Iterator[Finding]:
-    """One sweep over time: acknowledged and read elements must be in every later read."""
+    """Finds elements that were acknowledged or read, but are missing from a later read."""
     strong = [read for read in reads if read.level == "LINEARIZABLE"]
     edges = [(o.start_ns, 0, i) for i, o in enumerate(strong)]
     sources = [o for o in own if (o.f == "add" and o.is_ok)] + strong

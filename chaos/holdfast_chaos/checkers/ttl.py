@@ -1,4 +1,4 @@
-"""Time to live: it means real time, measured by the recorder's monotonic clock.
+"""Checks that keys expire on time, according to the recorder's monotonic clock.
 
 LINEARIZABLE reads and touches show whether a key exists (weaker reads may be old). Rules:
 - *early*: a key exists until its time to live has passed since its write was sent;
@@ -29,11 +29,11 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude, label_of
 
 LATE_MS: Final = 200.0
 ROUNDING_MS: Final = 1.0
-"""Stamps are whole milliseconds."""
+"""The tolerance for rounding, since stamps are whole milliseconds."""
 WRONG_MS, SETTLE_MS = 250.0, 20_000.0
 CLOSE_MS: Final = 100.0
 CLOSE_MIN: Final = 5
-"""Answers that a run needs on each side."""
+"""The number of answers that a run needs on each side of the expiry time."""
 
 
 class Span(NamedTuple):
@@ -44,7 +44,10 @@ class Span(NamedTuple):
 
 
 class Clocks:
-    """When wall clocks were wrong. wrong: a span for each fault, which changes the clock of one node."""
+    """The periods in which wall clocks were wrong.
+
+    `wrong` has one span for each clock fault, and each fault changes the clock of one node.
+    """
 
     def __init__(self, wrong: Iterable[Span] = ()) -> None:
         self._one = sorted(wrong)
@@ -52,7 +55,7 @@ class Clocks:
         self._two = [Span(b.begin_ns, max(a.end_ns, b.end_ns)) for a, b in pairs if b.begin_ns < a.end_ns]
 
     def error_ms(self, begin_ns: int, end_ns: int) -> float:
-        """By how much the cluster may mismeasure the time between these two moments."""
+        """Returns how much the cluster may mismeasure the time between two moments."""
         for spans, error_ms in ((self._two, math.inf), (self._one, WRONG_MS)):
             if any(span.begin_ns <= end_ns and begin_ns <= span.end_ns + SETTLE_MS * 1e6 for span in spans):
                 return error_ms
@@ -60,7 +63,10 @@ class Clocks:
 
 
 def check(operations: Iterable[Operation], clocks: Clocks | None = None) -> CheckResult:
-    """Checks every answer about a key with a time to live. clocks: None: all were right."""
+    """Checks every answer about a key that has a time to live.
+
+    If `clocks` is None, all clocks are assumed to have been correct.
+    """
     keys: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.f in ("get", "put", "delete", "increment", "touch"):
@@ -68,7 +74,7 @@ def check(operations: Iterable[Operation], clocks: Clocks | None = None) -> Chec
     violations: list[Finding] = []
     figures = Counter(answers=0, just_before_the_end=0, just_after_it=0, under_wrong_clocks=0)
     for own in keys.values():
-        # Revision 0: a touch or delete that found nothing.
+        # A revision of 0 marks a touch or delete that found no key.
         writes = [o for o in own if o.is_write and o.outcome is not Type.FAIL and o.revision != 0]
         for answer in filter(_shows_existence, own):
             if last := _possibly_last(writes, answer):
@@ -87,7 +93,10 @@ def _shows_existence(operation: Operation) -> bool:
 
 
 def _possibly_last(writes: Sequence[Operation], answer: Operation) -> list[Operation]:
-    """The writes of which one gave the key its deadline. Empty: it may have none, or may not exist."""
+    """Returns the writes that may have been the last to set the key's expiry time.
+
+    The list is empty if the key may have no expiry time, or may not exist.
+    """
     begun = [write for write in writes if write is not answer and write.start_ns <= answer.end_ns]
     ended = [write.start_ns for write in begun if write.end_ns < answer.start_ns]
     if not ended:

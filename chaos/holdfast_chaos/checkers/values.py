@@ -23,7 +23,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 def check(operations: Iterable[Operation]) -> CheckResult:
-    """Checks every value that was read."""
+    """Checks that every value that was read came from a write and has a single revision."""
     every = tuple(operations)
     writers: dict[tuple[str, Any], list[Operation]] = {}
     for operation in every:

@@ -24,7 +24,7 @@ PREFIX = "watch-"
 
 
 def watches_of(notes: Iterable[Event]) -> tuple[Watched, ...]:
-    """Every watch with everything that it showed. Raises RecordError."""
+    """Rebuilds each watch and its items from the notes. Raises RecordError if a note is malformed."""
     opened: dict[str, Watched] = {}
     items: dict[str, list[Item]] = {}
     for note in notes:
@@ -46,17 +46,17 @@ def watches_of(notes: Iterable[Event]) -> tuple[Watched, ...]:
 
 
 def changes_of(notes: Iterable[Event]) -> tuple[Change, ...]:
-    """All changes from the shards' logs: the reference for the check."""
+    """Returns all changes from the shards' logs, which the watches are checked against."""
     return tuple(_change(note) for note in notes if note.f == "change")
 
 
 def gone(notes: Iterable[Event]) -> str:
-    """Why the reference is missing; empty: it is there."""
+    """Returns why the reference changes are unavailable, or an empty string if they exist."""
     return _text(notes, "changes-gone")
 
 
 def stuck(notes: Iterable[Event]) -> str:
-    """Where the watch that collects the reference got stuck; empty: it did not."""
+    """Returns where the watch that collects the reference got stuck, or an empty string."""
     return _text(notes, "changes-stuck")
 
 
@@ -76,7 +76,7 @@ def _item(note: Event) -> Item | None:
             return Resumed(_points(note))
         case "watch-caught-up":
             return CaughtUp(_points(note)[0])
-    return None  # a note of a later version
+    return None  # written by a newer version of the harness
 
 
 def _change(note: Event) -> Change:
@@ -84,5 +84,5 @@ def _change(note: Event) -> Change:
 
 
 def _points(note: Event) -> tuple[Point, ...]:
-    """The points of a note. The group is dropped: which group served the keys does not matter."""
+    """Returns a note's points without their groups, which do not matter to the check."""
     return tuple(Point(*point) for _, *point in note.value.get("points") or ())

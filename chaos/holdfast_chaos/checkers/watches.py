@@ -33,11 +33,14 @@ from typing import Any, NamedTuple
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 Name = tuple[int, str]
-"""(revision, key) of a change."""
+"""The revision and key that together identify a change."""
 
 
 class Change(NamedTuple):
-    """A change of a key, in the reference or as a watch showed it. kind: a name of EventKind."""
+    """A change to a key, either from the reference or as a watch delivered it.
+
+    `kind` is the name of an `EventKind`.
+    """
 
     revision: int
     key: str
@@ -50,7 +53,10 @@ class Change(NamedTuple):
 
 
 class Point(NamedTuple):
-    """Everything in [start, end) up to this revision was shown. end: empty: up to the last key."""
+    """A claim that all changes in [start, end) up to a revision were delivered.
+
+    An empty `end` means that the range has no upper bound.
+    """
 
     revision: int
     start: str = ""
@@ -64,23 +70,26 @@ class Cut(Enum):
 
 
 class Resumed(NamedTuple):
-    """The caller resumed the watch at these points."""
+    """A marker that the caller resumed the watch at the given points."""
 
     points: tuple[Point, ...]
 
 
 class CaughtUp(NamedTuple):
-    """A snapshot of the point's keys is complete. Changes after the point follow."""
+    """A marker that the snapshot of the point's keys is complete, and that later changes follow."""
 
     point: Point
 
 
 Item = Change | Point | Cut | Resumed | CaughtUp
-"""What a watch shows. A plain Point is a progress mark."""
+"""Anything that a watch delivers. A plain `Point` is a progress mark."""
 
 
 class Watched(NamedTuple):
-    """A watch of [start, end) with everything that it showed. points: where it began; empty: unknown."""
+    """A watch of [start, end), with everything that it delivered.
+
+    `points` says where the watch began, and is empty if that is unknown.
+    """
 
     name: str
     start: str
@@ -89,7 +98,7 @@ class Watched(NamedTuple):
     items: tuple[Item, ...]
 
     def all_points(self) -> Iterator[Point]:
-        """Every point of the watch."""
+        """Yields the watch's starting points and every point in its items."""
         yield from self.points
         for item in self.items:
             match item:
@@ -110,7 +119,7 @@ class Reference:
     """
 
     def __init__(self, changes: Iterable[Change], cuts: Iterable[str]) -> None:
-        """changes: all of them, in any order. cuts: the keys at which a span begins."""
+        """Indexes all `changes`, given in any order, by the spans that begin at the keys in `cuts`."""
         self._cuts = sorted({"", *cuts})
         self.spans: list[list[Change]] = [[] for _ in self._cuts]
         self.by_key: dict[str, list[Change]] = {}
@@ -122,41 +131,44 @@ class Reference:
         self._revisions = [[change.revision for change in span] for span in self.spans]
 
     def span_of(self, key: str) -> int:
-        """The number of the span that contains a key."""
+        """Returns the index of the span that contains a key."""
         return bisect_right(self._cuts, key) - 1
 
     def spans_in(self, start: str, end: str) -> range:
-        """The spans of a range that begins and ends at cuts. end: empty: up to the last key."""
+        """Returns the indexes of the spans in [start, end).
+
+        Both keys must be span boundaries. An empty `end` means that the range has no upper bound.
+        """
         return range(self.span_of(start), bisect_left(self._cuts, end) if end else len(self._cuts))
 
     def find(self, name: Name) -> Change | None:
-        """The change with this revision and key."""
+        """Returns the change with this revision and key, if there is one."""
         return self._by_name.get(name)
 
     def between(self, span: int, after: int, until: int) -> Sequence[Change]:
-        """The changes of a span with after < revision <= until."""
+        """Returns the changes of a span with after < revision <= until."""
         revisions = self._revisions[span]
         return self.spans[span][bisect_right(revisions, after) : bisect_right(revisions, until)]
 
     def at(self, key: str, revision: int) -> Change | None:
-        """The last change of the key up to a revision."""
+        """Returns the last change to a key at or before a revision, if there is one."""
         own = self.by_key.get(key, [])
         at = bisect_right(own, revision, key=lambda change: change.revision)
         return own[at - 1] if at else None
 
 
 class _Seen:
-    """What a watch has shown and claimed of one span.
+    """The changes that a watch has delivered for one span, and the progress that it claims.
 
     Attributes:
-        shown: the position of each change among the items.
-        reported: missing changes that were reported already.
-        last: the last revision shown; -1: none.
-        until: the watch claims to have shown everything up to here; -1: nothing.
-        first: the first revision in any event or mark; None: none yet.
-        checked: progress marks were checked up to here.
-        begun: the watch shows changes after this revision; None: unknown.
-        of_key: the revisions shown of each key, in the order of arrival.
+        shown: The position of each delivered change among the watch's items.
+        reported: The missing changes that have already been reported.
+        last: The last revision delivered, or -1 if there is none.
+        until: The revision up to which the watch claims to have delivered everything, or -1.
+        first: The first revision in any event or mark, or None if there is none yet.
+        checked: The revision up to which progress marks have been checked.
+        begun: The revision after which the watch starts, or None if that is unknown.
+        of_key: The revisions delivered for each key, in order of arrival.
     """
 
     def __init__(self) -> None:
@@ -170,21 +182,21 @@ class _Seen:
         self.of_key: dict[str, list[int]] = {}
 
     def reach(self, revision: int) -> None:
-        """The watch claims to have shown everything up to here."""
+        """Records that the watch claims to have delivered everything up to a revision."""
         self.until = max(self.until, revision)
         if self.first is None:
             self.first = revision
 
     def is_missing(self, change: Change) -> bool:
-        """Whether the watch should have shown a change by now, and did not."""
+        """Returns whether the watch has skipped a change that has not been reported yet."""
         if change.name in self.shown or change.name in self.reported:
             return False
-        # If its start is unknown, it must show what comes after the first revision.
+        # A watch whose start is unknown must deliver everything after the first revision that it showed.
         after = self.begun if self.begun is not None else self.first
         return after is not None and change.revision > after
 
     def take_back(self, revision: int) -> None:
-        """Forgets what was shown after a revision: the watch shows it again."""
+        """Forgets the changes after a revision, because the resumed watch delivers them again."""
         for name in [name for name in self.shown if name[0] > revision]:
             del self.shown[name]
         for seen in self.of_key.values():
@@ -211,7 +223,7 @@ class _WatchChecker:
                 self._begin_behind(span, point.revision)
 
     def _of(self, point: Point) -> Iterator[int]:
-        """The watched spans that a point covers."""
+        """Yields the watched spans that a point covers."""
         return (span for span in self._reference.spans_in(point.start, point.end) if span in self._seen)
 
     def _begin_behind(self, span: int, revision: int) -> None:
@@ -264,7 +276,7 @@ class _WatchChecker:
         of_key.append(revision)
 
     def _whole(self, span: int, revision: int) -> None:
-        """Checks that everything of a revision was shown, before the span continues."""
+        """Checks that all changes of a revision were delivered before the span moves on."""
         seen = self._seen[span]
         for change in self._reference.between(span, revision - 1, revision):
             if seen.is_missing(change):
@@ -318,7 +330,10 @@ class _WatchChecker:
         self._cuts.append(at)
 
     def _last_put(self, key: str, revision: int) -> Change | None:
-        """The put that gave a key its value; None: it did not exist. A touch does not change the revision."""
+        """Returns the put that set the key's value as of a revision, or None if the key was absent.
+
+        Touches are skipped, because they do not change the revision of the value.
+        """
         at = self._reference.at(key, revision)
         while at is not None and at.kind == "TOUCHED":
             at = self._reference.at(key, at.revision - 1)
@@ -348,7 +363,7 @@ def _text(change: Change) -> str:
 
 
 def check(watches: Iterable[Watched], changes: Iterable[Change]) -> CheckResult:
-    """Checks every watch. VOID if no watch showed a change."""
+    """Checks every watch against the real changes. Returns VOID if no watch delivered a change."""
     every = tuple(watches)
     ends = {end for watched in every for end in (watched.start, watched.end)}
     ends.update(

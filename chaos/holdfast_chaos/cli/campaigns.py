@@ -1,4 +1,4 @@
-"""The verbs whose runs have a judge of their own: recover, write-behind, regions, rollout, mqtt and zoo."""
+"""Subcommands with their own judge: recover, write-behind, regions, rollout, mqtt and zoo."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _LIMITS: Final = regions_judge.Limits()
 
 
 def _job_options(function: Callable[..., None]) -> Callable[..., None]:
-    """--seed, --program, --worker-program, --out."""
+    """Adds --seed, --program, --worker-program and --out to a command."""
     for option in (
         click.option(
             "--out",
@@ -105,7 +105,7 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
         set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
     ):
         folder = out.resolve() / f"seed-{seed}"
-        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
         try:
             line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
         except NodeEndedError as problem:
@@ -138,7 +138,7 @@ def write_behind_command(
       # Run with a planted bug in the nodes
       python -m holdfast_chaos write-behind --faults 20 --program "tests.planted NAME holdfast_node"
     """  # noqa: D301 - \b is click's, not Python's
-    try:  # only this verb needs the examples and a database driver
+    try:  # only this subcommand needs the examples and a database driver
         from examples.settings_service import postgres
         from holdfast_chaos.write_behind import judge, run
     except ModuleNotFoundError as problem:
@@ -147,7 +147,7 @@ def write_behind_command(
         raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
     folder = new_folder(out)
     options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
-    # PostgreSQL is no child of the harness, so it would outlive a sudden end.
+    # PostgreSQL is not a child of the harness, so it would keep running if the harness exited abruptly.
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     click.echo(f"seed {seed}; the logs are in {folder}", err=True)
@@ -333,7 +333,7 @@ def zoo_command(
     for wave, members in itertools.groupby(sorted(left), zoo_run.wave_of):
         options = zoo_run.Options(list(members), log == "shown" if log else wave % 2 == 0, finished)
         folder = out / f"from-seed-{options.seed}"
-        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
         _run_fleet(zoo_run.run, options, folder, program, worker_program)
         for data in list(folder.glob("node-*/data")):
             shutil.rmtree(data)
@@ -359,7 +359,10 @@ def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *program
 
 
 def _end_with(result: CheckResult, folder: Path) -> NoReturn:
-    """Prints and saves the result of a run that has one checker. Of a valid run, only the logs stay."""
+    """Prints and saves the result of a run that has one checker, and exits with its status.
+
+    If the run is valid, the nodes' data is deleted and their logs are kept.
+    """
     (folder / "verdict.json").write_text(json.dumps(as_json([result]), indent=2), encoding="utf-8")
     for name, figure in result.figures.items():
         click.echo(f"  {label_of(name):<40} {figure}")

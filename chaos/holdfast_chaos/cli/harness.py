@@ -1,4 +1,4 @@
-"""The verbs that write and check records: run, campaign, list, check and report."""
+"""The subcommands that write and check records: run, campaign, list, check and report."""
 
 from __future__ import annotations
 
@@ -51,14 +51,17 @@ from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
 REPORT: Final = "report.html"
 WIDTH: Final = 110
 CHECK_S: Final = 300.0
-"""Limit for all searches of a run. Keys not searched by then are UNKNOWN; `check` can be given more time."""
+"""The timeout for all linearizability searches of a run together.
+
+Keys that have not been searched by then are UNKNOWN. The `check` subcommand can be given more time.
+"""
 _LEASES: Final = click.option(
     "--leases", is_flag=True, help="Turn read leases on. A run in which they serve no read is void."
 )
 
 
 def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
-    """--rate-min, --operations-min, --recovery-ms, --p99-ms."""
+    """Adds --rate-min, --operations-min, --recovery-ms and --p99-ms to a command."""
     for option in (
         click.option(
             "--p99-ms",
@@ -243,7 +246,7 @@ def run_command(
 
 
 def _with_limits(options: RunOptions, limits: Limits) -> RunOptions:
-    """The options with their limits. Raises UsageError if the run is too small to count."""
+    """Applies the limits to the options. Raises UsageError if the run is too small to count."""
     options = limits.applied_to(options)
     load = f"the workload {options.workload} sends {options.rate:g} requests per second"
     if options.rate * options.seconds < (options.operations_min or 0):
@@ -277,7 +280,7 @@ def _check_needs(options: RunOptions) -> None:
 
 
 def _one_run(options: RunOptions, folder: Path) -> int:
-    """Runs, checks and reports; returns the exit status."""
+    """Performs and checks one run, writes its report, and returns the exit status."""
     return EXIT[_run_and_report(options, folder).verdict]
 
 
@@ -300,7 +303,7 @@ def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
 
 
 def _announce(options: RunOptions) -> None:
-    """Says what the run will do, and how long that takes."""
+    """Prints what the run will do and how long it will take."""
     plan, load_s = plan_of(options), expected_load_s(options)
     text = (
         f"Plan: start {options.nodes} nodes, send requests for {load_s:.0f} s or more (faults: {len(plan)}),"
@@ -389,7 +392,10 @@ def campaign_command(
 
 
 def nemeses_named(text: str, nodes: int, *, on_hosts: bool = False) -> tuple[str, ...]:
-    """The nemeses that an option names, checked against the number of nodes. Raises UsageError."""
+    """Parses the value of --nemesis into a tuple of names.
+
+    Raises UsageError if a nemesis is unknown, needs more nodes, or cannot be combined with the others.
+    """
     if text == "all":
         return fitting(
             (name for name in NEMESES if name not in {"freeze", *MAINTENANCE}), nodes, on_hosts=on_hosts
@@ -407,7 +413,7 @@ def nemeses_named(text: str, nodes: int, *, on_hosts: bool = False) -> tuple[str
 
 
 def command_of(options: RunOptions) -> str:
-    """The command line that repeats a run: the same faults at the same times, and the same requests."""
+    """Returns the command line that repeats a run with the same faults, timing and requests."""
     words = ["python -m holdfast_chaos run"]
     words += [f"--nemesis {','.join(options.nemeses)}"] if options.nemeses else []
     words += [f'--program "{" ".join(options.program[1:])}"'] if options.program else []

@@ -1,4 +1,4 @@
-"""The results of any verb: their folder, their commit, their findings and their exit status."""
+"""Result handling for all subcommands: the output folder, commit, findings and exit status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from holdfast_chaos.verdict import CheckResult, Verdict
 
 EXIT: Final = {Verdict.VALID: 0, Verdict.INVALID: 1, Verdict.UNKNOWN: 3, Verdict.VOID: 3}
 SEVERITY: Final = (0, 3, 1)
-"""Exit statuses, best first: of several runs the worst counts."""
+"""The exit statuses from best to worst. A series of runs exits with its worst status."""
 
 
 class NoRunError(click.ClickException):

@@ -22,7 +22,7 @@ from holdfast.v1 import types_pb2
 POLICIES: Final = tuple(
     value for value in pb.Planning.Policy.values() if value not in (0, pb.Planning.POLICY_DRAIN)
 )
-"""What the planner does by itself. A drain is different: an operator requests it."""
+"""The policies that the planner runs unprompted. Drains are excluded, because an operator requests them."""
 POLL_TIMEOUT_S: Final = 0.2
 POLL_EVERY_S: Final = 0.02
 PHASE_POLL_S: Final = 0.003
@@ -31,7 +31,7 @@ CANCELLED: Final = pb.Plan.PHASE_CANCELLED
 ENDED: Final = (pb.Plan.PHASE_DONE, CANCELLED)
 TIMEOUT_S: Final = 2.0
 CALL_ERRORS = (HoldfastError, TimeoutError)
-"""What a failed call raises. The request may have taken effect all the same."""
+"""The exceptions that a failed call raises. The request may still have taken effect."""
 
 
 class LostPlanError(Exception):
@@ -42,10 +42,10 @@ class Replica(NamedTuple):
     """The state that a replica reports.
 
     Attributes:
-        leads: it is leader and has a quorum.
-        is_leader: it is leader, with or without a quorum.
-        members: the nodes that have, or will have, a replica of the group.
-        is_placement: it belongs to the placement group, which holds no keys.
+        leads: Whether the replica is the leader and has a quorum.
+        is_leader: Whether the replica is the leader, with or without a quorum.
+        members: The nodes that have, or will have, a replica of the group.
+        is_placement: Whether the replica belongs to the placement group, which holds no keys.
     """
 
     node: int
@@ -62,16 +62,21 @@ class Replica(NamedTuple):
 
 
 class PlanResult(NamedTuple):
-    """How a plan ended. phase: `done` or `cancelled`; why: the reason if it was cancelled."""
+    """The outcome of a plan.
+
+    `phase` is "done" or "cancelled", and `why` gives the reason for a cancellation.
+    """
 
     phase: str
     why: str
 
 
 class Admin:
-    """Calls the placement API. addresses: returns the running nodes that may be called, by number.
+    """A client for the placement API.
 
-    connections: shared with another instance, which closes them. The last one is in use.
+    Args:
+        addresses: A function that returns the addresses of the nodes that may be called, by node number.
+        connections: Connections shared with another instance, which closes them. Calls use the last one.
     """
 
     def __init__(
@@ -81,11 +86,11 @@ class Admin:
         self._connections = connections or [Connection((), TIMEOUT_S)]
 
     def secure(self, credentials: Credentials) -> None:
-        """Calls with these credentials from now on. Calls under way continue."""
+        """Uses these credentials for all future calls, without affecting calls in flight."""
         self._connections.append(Connection((), TIMEOUT_S, lambda: credentials))
 
     def for_node(self, number: int) -> Admin:
-        """An instance that calls only one node."""
+        """Returns an `Admin` that calls only the given node."""
         return Admin(
             lambda: {n: address for n, address in self._addresses().items() if n == number}, self._connections
         )
@@ -93,9 +98,10 @@ class Admin:
     async def call(
         self, method: Method[Request, Response], request: Request, timeout_s: float = TIMEOUT_S
     ) -> Response:
-        """The answer of the first node that gives one. If all fail, raises the last error.
+        """Tries each node in turn and returns the first response, or raises the last error.
 
-        Unlike an operator's change, one of the harness moves on to the next node: it is to happen in a fault.
+        Unlike an operator's client, this also retries changes on the next node, because the harness has to
+        make them during faults.
         """
         problem: Exception = TimeoutError("no node is running")
         for address in self._addresses().values():
@@ -122,7 +128,7 @@ class Admin:
     async def replicas(
         self, number: int, timeout_s: float = TIMEOUT_S, *, digests: bool = False
     ) -> tuple[Replica, ...]:
-        """All replicas on a node, of shards and of the placement group; empty if the node does not answer."""
+        """Returns a node's shard and placement replicas, or an empty tuple if it does not respond."""
         kinds = pb.ListReplicasRequest
         request = kinds(digests=kinds.DIGESTS_INCLUDED if digests else kinds.DIGESTS_OMITTED)
         try:
@@ -134,12 +140,18 @@ class Admin:
         return (*of_shards, *(replica._replace(is_placement=True) for replica in of_placement))
 
     async def label(self, number: int, node: int, name: str, value: str, within_s: float) -> None:
-        """Sets a label of a node, with one attempt at one node. Raises CALL_ERRORS."""
+        """Sets a label on `node` with a single call to node `number`.
+
+        Raises one of `CALL_ERRORS` if the call fails.
+        """
         request = pb.SetNodeRequest(node=node, set_labels={name: value})
         await self.for_node(number).call(Rpc.set_node, request, within_s)
 
     async def labels(self, number: int, node: int, within_s: float) -> dict[str, str] | None:
-        """A node's labels, with one attempt at one node; None: it could not reach the placement group."""
+        """Reads the labels of `node` with a single call to node `number`.
+
+        Returns None if the called node could not reach the placement group.
+        """
         answer = await self.for_node(number).call(Rpc.list_nodes, pb.ListNodesRequest(), within_s)
         return next(
             (dict(sorted(n.labels.items())) for n in answer.nodes if n.id == node and n.incarnation), None
@@ -148,16 +160,16 @@ class Admin:
     async def all_replicas(
         self, timeout_s: float = TIMEOUT_S, *, digests: bool = False
     ) -> tuple[Replica, ...]:
-        """The replicas on all nodes that answer."""
+        """Returns the replicas on all nodes that respond."""
         found = await asyncio.gather(
             *(self.replicas(number, timeout_s, digests=digests) for number in self._addresses())
         )
         return tuple(replica for own in found for replica in own)
 
     async def leaders(self, timeout_s: float = 0.5, *, of_shards: bool = False) -> dict[int, int]:
-        """The node id of each group's leader with a quorum. If two claim it, the higher term wins.
+        """Maps each group to the node id of its leader, counting only leaders that have a quorum.
 
-        of_shards: without the placement group.
+        If two replicas claim to lead, the higher term wins. `of_shards` leaves out the placement group.
         """
         found: dict[int, Replica] = {}
         for replica in await self.all_replicas(timeout_s):
@@ -169,14 +181,14 @@ class Admin:
         return {group: replica.node for group, replica in found.items()}
 
     async def shards(self) -> Sequence[types_pb2.Shard]:
-        """The shards of the default namespace, in which the workloads run."""
+        """Returns the shards of the default namespace, in which the workloads run."""
         request = pb.GetMapRequest(namespace="default")
         return list((await self.call_until_answered(Rpc.get_map, request)).map.shards)
 
     async def transfer(self, number: int, group: int, to_node: int = 0) -> int:
-        """Asks a group's leader to transfer its leadership; returns the id of the new leader.
+        """Asks a group's leader to transfer its leadership, and returns the id of the new leader.
 
-        to_node: an id; 0: the replica that has caught up most.
+        `to_node` is the id of the target node, or 0 to choose the most up-to-date replica.
         """
         request = pb.TransferLeaderRequest(group=group, to_node=to_node, timeout_ms=1000)
         return (await self.for_node(number).call(Rpc.transfer_leader, request)).leader
@@ -186,22 +198,22 @@ class Admin:
         await self.call_until_answered(Rpc.set_planning, pb.SetPlanningRequest(pause=POLICIES))
 
     async def limit_bytes(self, most: int) -> None:
-        """Gives the default namespace a limit, and the default eviction policy."""
+        """Sets a size limit and the default eviction policy on the default namespace."""
         request = pb.SetNamespaceRequest(name="default", eviction_policy="default")
         request.limits.bytes = most
         await self.call_until_answered(Rpc.set_namespace, request)
 
     async def use_leases(self) -> None:
-        """In the default namespace."""
+        """Enables read leases in the default namespace."""
         await self.call_until_answered(Rpc.set_namespace, pb.SetNamespaceRequest(name="default", leases=True))
 
     async def stop_eviction(self) -> None:
-        """Of the default namespace, so that it may hold device documents and locks."""
+        """Disables eviction in the default namespace, so that it can hold device documents and locks."""
         request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)
         await self.call_until_answered(Rpc.set_namespace, request)
 
     async def placement_group(self) -> types_pb2.Shard:
-        """The placement group, in the form of a shard in the map."""
+        """Returns the placement group, described like a shard in the map."""
         return (await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())).placement
 
     async def remove(self, node: int, within_s: float) -> None:
@@ -209,12 +221,12 @@ class Admin:
         await self.call_until_answered(Rpc.remove_node, pb.RemoveNodeRequest(node=node), within_s)
 
     async def groups_on(self, node: int) -> list[int]:
-        """The groups with a replica on a node according to the map, including the placement group."""
+        """Returns the groups that the map assigns to a node, including the placement group."""
         groups = await self._groups()
         return [group.group for group in groups if node in {replica.node for replica in group.replicas}]
 
     async def _groups(self) -> tuple[types_pb2.Shard, ...]:
-        """All groups in the map, including the placement group."""
+        """Returns all groups in the map, including the placement group."""
         answer = await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())
         return (answer.placement, *answer.map.shards)
 
@@ -223,23 +235,26 @@ class Admin:
         await self.call_until_answered(Rpc.set_node, pb.SetNodeRequest(node=node, draining=is_draining))
 
     async def ids_at(self, public_address: str) -> list[int]:
-        """The ids of the nodes with this address."""
+        """Returns the ids of the nodes that have this address."""
         nodes = (await self.call_until_answered(Rpc.list_nodes, pb.ListNodesRequest())).nodes
         return [node.id for node in nodes if node.address == public_address]
 
     async def split(self, group: int, key: bytes = b"", timeout_s: float = TIMEOUT_S) -> int:
-        """Splits a shard at a key, or in the middle; returns the plan."""
+        """Starts splitting a shard at `key`, or by default in the middle, and returns the plan's id."""
         where: dict[str, Any] = {"key": key} if key else {"middle": True}
         request = pb.SplitShardRequest(group=group, **where)
         return (await self.call(Rpc.split_shard, request, timeout_s)).plan.id
 
     async def merge(self, group: int, other: int) -> int:
-        """Merges two neighbouring shards; returns the plan."""
+        """Starts merging two neighbouring shards, and returns the plan's id."""
         request = pb.MergeShardsRequest(group=group, other=other)
         return (await self.call(Rpc.merge_shards, request)).plan.id
 
     async def move(self, group: int, source: int, target: int, within_s: float = 0.0) -> pb.Plan:
-        """Moves a replica to another node; returns the plan. within_s: retries this long."""
+        """Starts moving a replica to another node, and returns the plan.
+
+        A failed call is retried for `within_s` seconds.
+        """
         request = pb.MoveShardRequest(group=group, from_node=source, to_node=target)
         answer = await (
             self.call_until_answered(Rpc.move_shard, request, within_s)
@@ -249,7 +264,7 @@ class Admin:
         return answer.plan
 
     async def move_to(self, group: int, nodes: Sequence[int]) -> pb.Plan:
-        """Moves a group to exactly these nodes; returns the plan."""
+        """Starts moving a group to exactly these nodes, and returns the plan."""
         return (await self.call(Rpc.move_shard, pb.MoveShardRequest(group=group, nodes=nodes))).plan
 
     async def cancel(self, plan: int) -> None:
@@ -257,7 +272,10 @@ class Admin:
         await self.call(Rpc.cancel_plan, pb.CancelPlanRequest(id=plan))
 
     async def wait_for_phase(self, plan: int, phases: Collection[int], within_s: float) -> bool:
-        """Waits until a plan is in one of these phases. False: it ended otherwise, or the time is up."""
+        """Waits until a plan is in one of these phases.
+
+        Returns False if the plan ends in another phase or the wait times out.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s
         while loop.time() < end:
@@ -278,7 +296,11 @@ class Admin:
             await asyncio.sleep(POLL_EVERY_S)
 
     async def wait_for_plan(self, plan: int, within_s: float = 60.0) -> PlanResult:
-        """Waits until a plan is done or cancelled. Raises LostPlanError, TimeoutError."""
+        """Waits until a plan is done or cancelled.
+
+        Raises LostPlanError if the cluster no longer knows the plan, and TimeoutError if it does not end in
+        time.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s
         while True:
@@ -299,12 +321,12 @@ class Admin:
             await asyncio.sleep(0.1)
 
     async def open_plans(self) -> list[str]:
-        """Plans that have not ended, with what each waits for."""
+        """Describes each unfinished plan and what it is waiting for."""
         found = (await self.call_until_answered(Rpc.list_plans, pb.ListPlansRequest())).plans
         return [f"plan {plan.id} ({plan.reason}): {plan.progress}" for plan in found]
 
     async def orphaned_replicas(self) -> list[str]:
-        """Replicas of groups that are not in the map."""
+        """Describes each replica whose group is not in the map."""
         known = {group.group for group in await self._groups()}
         replicas = await self.all_replicas()
         return [f"node {r.node} still has group {r.group}" for r in replicas if r.group not in known]
@@ -319,7 +341,10 @@ class Admin:
 
 
 def is_invalid(failure: HoldfastError) -> bool:
-    """Whether a node has refused the request as wrong. The subclasses are about the way to the node."""
+    """Returns whether a node rejected the request as invalid.
+
+    Subclasses of `InvalidError` do not count, because they report problems in reaching the node.
+    """
     return type(failure) is InvalidError
 
 
@@ -347,7 +372,7 @@ def _replica(node: int, status: pb.ReplicaStatus) -> Replica:
 
 
 def at_same_index(replicas: Iterable[Replica]) -> bool:
-    """Whether all replicas of each group have applied the same index."""
+    """Returns whether all replicas of each group have applied the same index."""
     indexes: dict[int, set[int]] = {}
     for replica in replicas:
         indexes.setdefault(replica.group, set()).add(replica.applied_index)

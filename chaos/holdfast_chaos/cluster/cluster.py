@@ -25,7 +25,7 @@ from holdfast_chaos.cluster.proxies import Proxy
 from holdfast_chaos.cluster.socket_owners import SocketOwners
 
 PLAIN_NODE: Final = ("-m", "holdfast_node")
-"""Runs a node as users do."""
+"""The Python arguments that run an ordinary node, as users do."""
 
 
 class Cluster:
@@ -46,14 +46,14 @@ class Cluster:
         """Prepares the cluster without starting it.
 
         Args:
-            home: a folder for the nodes' directories.
-            nodes: number of nodes.
-            splits: keys at which the namespace is split into shards.
-            program: Python arguments that run a node.
-            settings: additional top-level lines of the nodes' configuration.
-            environment: additional environment variables of the nodes.
-            seed: for the jitter of the links.
-            release: the commit whose program the nodes run at first; empty: this checkout.
+            home: The folder that will contain the nodes' directories.
+            nodes: The number of nodes.
+            splits: The keys at which the namespace is split into shards.
+            program: The Python arguments that run a node.
+            settings: Additional top-level lines for the nodes' configuration.
+            environment: Additional environment variables for the nodes.
+            seed: The random seed for the jitter of the links.
+            release: The release or commit that the nodes run at first. The default is this checkout.
         """
         self.home = home
         self.frozen: list[int] = []
@@ -84,7 +84,7 @@ class Cluster:
         return self._socket_owners(port, other_port, pids, CLIENTS)
 
     def _addresses(self) -> dict[int, str]:
-        """The addresses of the nodes that can answer."""
+        """Returns the addresses of the nodes that are running and not paused."""
         return {
             number: node.spec.address
             for number, node in self.nodes.items()
@@ -93,16 +93,15 @@ class Cluster:
 
     @property
     def endpoints(self) -> str:
-        """The addresses for clients: all proxies."""
+        """The comma-separated addresses that clients connect to, which belong to the proxies."""
         return ",".join(spec.public_address for spec in self.specs)
 
     @property
     def numbers(self) -> tuple[int, ...]:
-        """The numbers of the nodes."""
         return tuple(self.nodes)
 
     def number_of(self, node_id: int) -> int:
-        """The number of the node that has this id now; 0: none."""
+        """Returns the number of the node that currently has this id, or 0 if there is none."""
         return next((node.number for node in self.nodes.values() if node.id == node_id), 0)
 
     # ---- lifecycle ----
@@ -121,7 +120,7 @@ class Cluster:
         await asyncio.gather(*(node.ready(within_s) for node in self.nodes.values()))
 
     async def leader(self, group: int = layout.FIRST_GROUP, within_s: float = 10.0) -> int:
-        """The number of the node that leads a group. Raises TimeoutError."""
+        """Waits until a group has a leader, and returns that node's number. Raises TimeoutError."""
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s
         while True:
@@ -133,7 +132,10 @@ class Cluster:
             await asyncio.sleep(0.02)
 
     async def most_leading(self) -> int:
-        """The number of the node that leads most shards, so that a fault hits some shard's leader."""
+        """Returns the number of the node that leads the most shards.
+
+        A fault on that node is sure to hit a shard's leader.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + 10.0
         while True:

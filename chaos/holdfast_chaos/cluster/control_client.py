@@ -18,12 +18,16 @@ class NoControlError(Exception):
 
 
 def name_of(port: int) -> str:
-    """The name of the abstract socket of the node that serves at this port."""
+    """Returns the name of the abstract control socket of the node that serves on this port."""
     return f"\0holdfast-chaos/{port}"
 
 
 async def command(port: int, do: str, namespace: Path | None = None, **facts: Any) -> dict[str, Any]:
-    """Sends a command to the node and returns its answer. namespace: of its host. Raises NoControlError."""
+    """Sends a command to the node and returns its response.
+
+    `namespace` is the network namespace of the node's host. Raises NoControlError if the node cannot be
+    reached or refuses the command.
+    """
     try:
         line = await asyncio.to_thread(
             _asked, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
@@ -39,7 +43,10 @@ async def command(port: int, do: str, namespace: Path | None = None, **facts: An
 
 
 def _asked(namespace: Path | None, port: int, line: bytes) -> bytes:
-    """Sends one line and returns the answer; blocks. uvloop does not support abstract sockets."""
+    """Sends one line and returns the response.
+
+    It blocks, because uvloop does not support abstract sockets.
+    """
     with unix_socket(namespace) if namespace else socket.socket(socket.AF_UNIX) as caller:
         caller.settimeout(TIMEOUT_S)
         caller.connect(name_of(port))

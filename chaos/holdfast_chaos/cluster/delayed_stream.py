@@ -1,7 +1,7 @@
-"""One direction of a connection through a proxy: pieces of data that wait until their link delivers them.
+"""One direction of a proxied connection, which queues chunks until its link delivers them.
 
-Invariants: the pieces keep their order, and the end of the connection is the last one. Waiting data is
-bounded: above the limit the stream stops reading from its sender.
+Chunks keep their order, and the end of the connection is queued as the last chunk. The queue is bounded:
+above the limit, the stream stops reading from its sender.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ class DelayedStream:
     """Carries data from source to target.
 
     Attributes:
-        source, target: the transports of both sides, once they are connected.
-        is_deaf: it accepts data but delivers nothing.
+        source, target: The transports of both sides, once they are connected.
+        is_deaf: Whether the stream silently discards the data that it receives.
     """
 
     def __init__(self, link: Link, rng: random.Random) -> None:
@@ -38,7 +38,7 @@ class DelayedStream:
         link.waiting.add(self.move)
 
     def push(self, data: bytes) -> None:
-        """Accepts data from the sender; empty data: the sender closed its side."""
+        """Accepts data from the sender. Empty data means that the sender has closed its side."""
         if self.is_deaf:
             return
         link = self._link

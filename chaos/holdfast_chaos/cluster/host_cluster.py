@@ -25,14 +25,20 @@ PORT: Final = 7400
 HTTP_PORT: Final = 7480
 VALID_FOR: Final = timedelta(days=365)
 CONNECTION_AGE: Final = "10s"
-"""Only a new connection uses new certificates, so connections must end within a run."""
+"""The maximum age of a connection.
+
+Only new connections pick up new certificates, so connections have to expire within a run.
+"""
 
 
 class HostCluster(Cluster):
-    """See the module docstring. client_files: the CAs, the certificate and the key of all clients."""
+    """A cluster whose nodes use TLS and each run in their own network namespace.
+
+    `client_files` holds the CA bundle, the certificate and the key that all clients use.
+    """
 
     def __init__(self, home: Path, *, addressing: str, nodes: int, **options: Any) -> None:
-        """addressing: see `HostNetwork`; the rest: see `Cluster`."""
+        """Prepares the cluster, passing `addressing` to `HostNetwork` and the rest to `Cluster`."""
         self.network = HostNetwork(home / "etc", range(1, nodes + 1), addressing)
         self.authority = Authority(home.absolute() / "certs")
         self.client_files = [self.authority.folder / name for name in ("ca.crt", "chaos.crt", "chaos.key")]
@@ -58,7 +64,7 @@ class HostCluster(Cluster):
         )
 
     async def start(self, *, init: bool = False) -> None:
-        """Starts the nodes; init: makes their hosts and certificates first."""
+        """Starts the nodes, after creating their hosts and certificates if `init` is true."""
         if init:
             self.network.open()
             self.authority.create(VALID_FOR)
@@ -93,7 +99,7 @@ class HostCluster(Cluster):
             node.tls = ssl.create_default_context(cafile=self.authority.bundle)
 
     def presents(self, number: int, file: Path) -> bool:
-        """Whether a node presents this certificate for gRPC and for HTTP; blocks."""
+        """Returns whether a node presents this certificate for both gRPC and HTTP. This call blocks."""
         ca, cert, key = self.client_files
         context = ssl.create_default_context(cafile=ca)
         context.load_cert_chain(cert, key)
@@ -113,7 +119,11 @@ class HostCluster(Cluster):
             return False
 
     def move(self, number: int) -> None:
-        """Gives a stopped node another IP address. Without names, its certificate and all files follow."""
+        """Gives a stopped node a new IP address.
+
+        If the cluster does not use host names, this also updates the node's certificate and all configuration
+        files.
+        """
         self.network.move(number)
         if self.network.has_names:
             return

@@ -33,7 +33,7 @@ ADDRESSING: Final = ("ipv4", "ipv6", "names")
 _PROGRAMS: Final = ("ip", "nft", "unshare", "nsenter", "setpriv", "mount")
 _UNSHARE: Final = ("unshare", "--net", "--mount", "--propagation", "private", "--")
 _OUTSIDE: Final = "HOLDFAST_CHAOS_OUTSIDE"
-"""The namespaces that `isolate` has left."""
+"""The environment variable in which `isolate` records the namespaces that it left."""
 _PUBLIC, _OBSERVED = 0, 1
 _HARNESS: Final = 254
 _CHAINS: Final = ("forward", "input", "output")
@@ -42,7 +42,7 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 
 
 def obstacle(*, with_tunnels: bool = False) -> str:
-    """Why this machine cannot make hosts; empty if it can."""
+    """Returns why this machine cannot create hosts, or an empty string if it can."""
     if missing := [name for name in _PROGRAMS if not shutil.which(name)]:
         return f"hosts need {', '.join(missing)}: install iproute2, nftables and util-linux"
     try:
@@ -57,24 +57,27 @@ def obstacle(*, with_tunnels: bool = False) -> str:
 
 
 def isolate() -> None:
-    """Starts this program again in namespaces of its own. Returns only if it has them already."""
+    """Re-executes this program in its own namespaces, unless it is already isolated."""
     if not _is_isolated():
         command = [*_UNSHARE, sys.executable, *sys.orig_argv[1:]]
         os.execvpe(command[0], command, {**os.environ, _OUTSIDE: " ".join(_namespaces())})  # noqa: S606
 
 
 def launcher(namespace: Path | None) -> tuple[str, ...]:
-    """The words before a command that run it in a network namespace; None: in that of the harness."""
+    """Returns the prefix that runs a command in a network namespace.
+
+    If `namespace` is None, the prefix is empty and the command runs in the harness's namespace.
+    """
     return ("nsenter", f"--net={namespace}", "--") if namespace else ()
 
 
 def unix_socket(namespace: Path) -> socket.socket:
-    """A socket that sees the abstract names of a network namespace."""
+    """Creates a Unix socket that can reach the abstract sockets of a network namespace."""
     return within(namespace, lambda: socket.socket(socket.AF_UNIX))
 
 
 def within(namespace: Path, act: Callable[[], T]) -> T:
-    """Calls a function in a network namespace. Only a short-lived thread enters that."""
+    """Calls a function inside a network namespace, which only a short-lived thread enters."""
 
     def make() -> T:
         with namespace.open("rb") as file:
@@ -104,10 +107,13 @@ def _run(*command: str, lines: Iterable[str] = ()) -> str:
 
 
 class HostNetwork:
-    """The hosts of a cluster, by the numbers of their nodes. Methods raise OSError."""
+    """The hosts of a cluster, identified by node number. Methods raise OSError on failure."""
 
     def __init__(self, folder: Path, numbers: Iterable[int], addressing: str) -> None:
-        """Makes nothing before `open`. addressing: one of ADDRESSING."""
+        """Assigns the addresses, but creates nothing until `open` is called.
+
+        `addressing` is one of `ADDRESSING`.
+        """
         self.has_names = addressing == "names"
         self._is_ipv6 = addressing == "ipv6"
         self.wildcard = "::" if self._is_ipv6 else "0.0.0.0"  # noqa: S104 - within a host
@@ -122,19 +128,19 @@ class HostNetwork:
         return f"fd77:{subnet + 1}::{last}" if self._is_ipv6 else f"10.77.{subnet}.{last}"
 
     def public(self, number: int) -> str:
-        """The name or IP address under which nodes and clients know a host."""
+        """Returns the name or IP address by which nodes and clients know a host."""
         return f"node-{number}.holdfast.test" if self.has_names else self.ips[number]
 
     def observed(self, number: int) -> str:
-        """The IP address at which the harness always reaches a host."""
+        """Returns the IP address at which the harness can always reach a host."""
         return self._ip(_OBSERVED, number)
 
     def namespace(self, number: int) -> Path:
-        """The network namespace of a host."""
+        """Returns the path of a host's network namespace."""
         return Path(f"/proc/{self._holders[number]}/ns/net")
 
     def open(self) -> None:
-        """Makes the bridge and the hosts."""
+        """Creates the bridge, the hosts and the firewall, and sets up name resolution."""
         if not _is_isolated():
             raise OSError("hosts are made only in namespaces of the harness: use `run --hosts`")
         # Otherwise the bridge takes the lowest address of its ports, which changes as they are added.
@@ -153,7 +159,11 @@ class HostNetwork:
                 self._undo.callback(_run, "umount", "--no-mtab", "--lazy", f"/etc/{name}")
 
     def _add_host(self, number: int) -> None:
-        """A `cat` keeps the namespace while its node is down, and ends when the harness closes its input."""
+        """Creates a host's network namespace and connects it to the bridge.
+
+        A `cat` process keeps the namespace alive while its node is down, and exits when the harness closes
+        its input.
+        """
         command = ("unshare", "--net", "sh", "-c", "echo && exec cat")
         holder = self._undo.enter_context(
             subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
@@ -183,7 +193,7 @@ class HostNetwork:
         changes = [self._address("delete", old), self._address("add", new)]
         _run(*launcher(self.namespace(number)), "ip", "-batch", "-", lines=changes)
         self.ips[number] = new
-        with (self._folder / "hosts").open("r+") as file:  # of the same length, and never empty for a reader
+        with (self._folder / "hosts").open("r+") as file:  # same length, so readers never see it empty
             file.write(self._names())
 
     def tunnel(self, number: int, other: int) -> int:
@@ -197,19 +207,19 @@ class HostNetwork:
         return device
 
     def close(self) -> None:
-        """Removes what `open` has made, also if that failed halfway."""
+        """Removes everything that `open` created, even if it failed halfway."""
         self._undo.close()
 
 
 class FirewallLinks(Links):
-    """Links whose cuts drop TCP packets on the bridge. They cannot delay."""
+    """Links that implement a cut by dropping TCP packets on the bridge. They do not support delays."""
 
     def __init__(self, clients_ip: str) -> None:
         super().__init__()
         self._clients_ip = clients_ip
 
     def install(self) -> None:
-        """Makes the firewall, without cuts."""
+        """Creates the firewall's table, counter and chains."""
         chains = (f"add chain bridge cuts {c} {{ type filter hook {c} priority 0; }}" for c in _CHAINS)
         _run("nft", "-f", "-", lines=["add table bridge cuts", "add counter bridge cuts lost", *chains])
         self._changed()

@@ -17,28 +17,35 @@ from typing import Final, NamedTuple
 
 CLUSTER_ID: Final = "chaos"
 FIRST_GROUP: Final = 2
-"""That of the first shard. Not in cluster.py, which programs with the SDK of a release cannot import."""
+"""The group id of the first shard.
+
+It is not defined in cluster.py, because programs that use an earlier release's SDK cannot import that module.
+"""
 WAL: Final = "wal"
 """The folder with the WAL, in a node's storage."""
 FROZEN: Final = "frozen"
-"""In a cluster's folder: copies of all WALs, from moments at which all nodes were stopped."""
+"""The subfolder of a cluster that holds the WAL copies taken while all nodes were frozen."""
 FIRST_PORT: Final = 12_000
-"""Below the range from which kernels choose client ports (from 32 768)."""
+"""The lowest port that the harness uses, well below the ephemeral ports (32768 and up)."""
 PORTS: Final = 5_000
 DIRECT_ABOVE: Final = 5_000
 PEERS_ABOVE: Final = 10_000
-"""The distance between a node's gRPC port and its port for peers, also below the kernels' range."""
+"""The offset from a node's gRPC port to its peer port, which also stays below 32768."""
 RESERVATIONS_MAX: Final = 100
-"""A process keeps its newest reservations, so that a long run does not use up all ports."""
+"""The number of port reservations that a process keeps.
+
+Older ones are released, so that a long run does not use up all ports.
+"""
 
 assert PORTS <= DIRECT_ABOVE <= PEERS_ABOVE - PORTS, "the three kinds of ports never collide"
 assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
 
 
 class NodeSpec(NamedTuple):
-    """Where one node lives. number: used by the harness; the node's id can change (after a wiped disk).
+    """The addresses and directories of one node.
 
-    The harness reaches it at `host`, nodes and clients at `public_host`.
+    The harness identifies the node by `number`, because its id changes when its disk is wiped. The harness
+    connects to `host`, while nodes and clients connect to `public_host`.
     """
 
     number: int
@@ -52,7 +59,7 @@ class NodeSpec(NamedTuple):
 
     @property
     def public_address(self) -> str:
-        """The address that peers and clients use: that of the proxy, if there is one."""
+        """The address that peers and clients use, which is the proxy's if the node has one."""
         return _joined(self.public_host, self.proxy)
 
     @property
@@ -72,7 +79,6 @@ class NodeSpec(NamedTuple):
 
     @property
     def data(self) -> Path:
-        """The data directory."""
         return self.folder / "data"
 
     @property
@@ -92,12 +98,11 @@ class NodeSpec(NamedTuple):
 
     @property
     def config(self) -> Path:
-        """The configuration file."""
         return self.folder / "config.toml"
 
     @property
     def log(self) -> Path:
-        """The output of the process."""
+        """The file that receives the output of the node's process."""
         return self.folder / "log"
 
 
@@ -107,7 +112,7 @@ _reservations: deque[int] = deque()
 
 
 def reserve(port: int) -> bool:
-    """Reserves a port of 127.0.0.1 with its other two ports. False: one is in use, or is reserved already.
+    """Reserves a port of 127.0.0.1 with its peer and direct ports, or returns False if any is taken.
 
     A port is unbound until its node starts, and again while the node is down. The reservation keeps parallel
     runs from taking it then. It is an abstract socket, which ends with the process and leaves no file.
@@ -127,7 +132,7 @@ def reserve(port: int) -> bool:
 
 
 def free_base_port(offsets: Iterable[int]) -> int:
-    """Reserves the ports at these distances above some port, and returns that port."""
+    """Finds a base port with free ports at all `offsets`, reserves those, and returns the base."""
     wanted = sorted(offsets)
     for _ in range(PORTS):
         base = FIRST_PORT + next(_candidates) % PORTS
@@ -137,12 +142,12 @@ def free_base_port(offsets: Iterable[int]) -> int:
 
 
 def free_ports(count: int) -> list[int]:
-    """Reserves any free ports. Each call returns other ones."""
+    """Reserves `count` free ports. Each call returns different ones."""
     return [free_base_port([0]) for _ in range(count)]
 
 
 def node_specs(home: Path, count: int) -> tuple[NodeSpec, ...]:
-    """The ports and folders of `count` nodes below `home`."""
+    """Allocates ports, and folders under `home`, for `count` nodes."""
     ports = iter(free_ports(3 * count))
     return tuple(
         NodeSpec(n, home / f"node-{n}", next(ports), next(ports), next(ports)) for n in range(1, count + 1)
@@ -150,14 +155,17 @@ def node_specs(home: Path, count: int) -> tuple[NodeSpec, ...]:
 
 
 def initial_config(spec: NodeSpec, everyone: Sequence[NodeSpec], splits: Sequence[str], settings: str) -> str:
-    """The configuration of an initial node."""
+    """Returns the TOML configuration for one of the cluster's initial nodes."""
     addresses = {n.number: (n.public_address, n.public_http_address) for n in everyone}
     tables = initial_tables(addresses, splits)
     return f'cluster_id = "{CLUSTER_ID}"\nnode = {spec.number}\n{_own(spec)}{settings}\n{tables}'
 
 
 def initial_tables(addresses: Mapping[int, tuple[str, str]], splits: Sequence[str]) -> str:
-    """The part of the configuration that all initial nodes share. addresses: gRPC and HTTP, by node."""
+    """Returns the TOML tables that all initial nodes share.
+
+    `addresses` maps each node to its gRPC and HTTP addresses.
+    """
     nodes = "".join(
         f'[[nodes]]\nid = {number}\naddress = "{address}"\nhttp = "{http}"\n\n'
         for number, (address, http) in addresses.items()
@@ -167,7 +175,7 @@ def initial_tables(addresses: Mapping[int, tuple[str, str]], splits: Sequence[st
 
 
 def join_config(spec: NodeSpec, by: NodeSpec, settings: str) -> str:
-    """The configuration of a node that joins through another one."""
+    """Returns the TOML configuration for a node that joins through the node `by`."""
     return f'join = "{by.public_address}"\nadvertise = "{spec.public_address}"\n{_own(spec)}{settings}\n'
 
 

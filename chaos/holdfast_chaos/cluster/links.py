@@ -14,18 +14,19 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 CLIENTS: Final = 0
-"""The party of everything that is not a node."""
+"""The party number that stands for every process that is not a node."""
 
 
 class Link:
-    """One direction between two parties.
+    """One direction of the network between two parties.
 
     Attributes:
-        is_cut: nothing passes.
-        delay_s, jitter_s: each piece is delayed by delay_s and a random part of jitter_s.
-        bytes_per_s: the bandwidth; 0: unlimited.
-        passed, held: bytes since the start; held: those that had to wait for a cut to end.
-        waiting: functions to call when the link changes.
+        is_cut: Whether the link currently delivers nothing.
+        delay_s, jitter_s: Each chunk is delayed by `delay_s` plus a random fraction of `jitter_s`.
+        bytes_per_s: The bandwidth, or 0 if it is unlimited.
+        passed: The total number of bytes delivered.
+        held: The total number of bytes that had to wait for a cut to end.
+        waiting: The functions to call when the link changes.
     """
 
     __slots__ = (
@@ -57,7 +58,7 @@ class Link:
         return not (self.is_cut or self.delay_s or self.jitter_s or self.bytes_per_s)
 
     def late_s(self, size: int, rng: random.Random) -> float:
-        """The delay of a piece of this size."""
+        """Returns the delay in seconds for a chunk of this size."""
         late = self.delay_s + (self.jitter_s * rng.random() if self.jitter_s else 0.0)
         return late + (size / self.bytes_per_s if self.bytes_per_s else 0.0)
 
@@ -89,7 +90,7 @@ class Links:
         self._links: dict[tuple[int, int], Link] = {}
 
     def __call__(self, source: int, target: int) -> Link:
-        """The link from one party to another."""
+        """Returns the link from one party to another, creating it if necessary."""
         link = self._links.get((source, target))
         if link is None:
             link = self._links[source, target] = Link(source, target)
@@ -99,13 +100,13 @@ class Links:
         return iter(list(self._links.values()))
 
     def cut(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Cuts these directions."""
+        """Cuts the link of each (source, target) pair."""
         for source, target in pairs:
             self(source, target).change(is_cut=True)
         self._changed()
 
     def restore(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Restores these directions."""
+        """Restores the link of each (source, target) pair."""
         for source, target in pairs:
             self(source, target).change(is_cut=False)
         self._changed()
@@ -117,7 +118,7 @@ class Links:
         self._changed()
 
     def _changed(self) -> None:
-        """For a network that applies all cuts together."""
+        """Lets a subclass apply all cuts at once after they have changed. Does nothing by default."""
 
     @property
     def held(self) -> int:
@@ -129,12 +130,12 @@ class Links:
 
 
 def both_ways(pairs: Iterable[tuple[int, int]]) -> set[tuple[int, int]]:
-    """The pairs and their opposite directions."""
+    """Returns the (source, target) pairs together with their opposite directions."""
     given = set(pairs)
     return given | {(target, source) for source, target in given}
 
 
 def between(left: Iterable[int], right: Iterable[int]) -> set[tuple[int, int]]:
-    """Both directions between each party on the left and each party on the right."""
+    """Returns both directions between each party on the left and each party on the right."""
     others = tuple(right)
     return both_ways((a, b) for a in left for b in others)

@@ -1,4 +1,4 @@
-"""One node as a process: it is started, signalled, and waited for.
+"""Starts, signals and waits for the process of one node.
 
 Signals go only to processes that this module started and has not reaped yet, so they cannot hit any other
 process.
@@ -26,12 +26,18 @@ from holdfast_chaos.cluster.host_network import launcher
 from holdfast_chaos.cluster.layout import NodeSpec
 
 POLL_S: Final = 0.1
-"""Each poll costs the node and the harness one or two ms, at times when both are busy."""
+"""The interval between polls of a process.
+
+Each poll costs the node and the harness one or two milliseconds, at times when both are busy.
+"""
 START_WITHIN_S: Final = 60.0
 _BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
-"""Makes the kernel end the node when the harness ends, even if that is killed."""
+"""A command prefix that makes the kernel kill the node when the harness exits or is killed."""
 _STARTER: Final = ThreadPoolExecutor(1, "node-starter")
-"""Starts nodes for threads that may end early: the kernel watches the thread that started a node."""
+"""A long-lived thread that starts nodes on behalf of threads that may exit early.
+
+The kernel sends the parent-death signal as soon as the thread that started the node exits.
+"""
 
 
 class NodeEndedError(Exception):
@@ -39,7 +45,7 @@ class NodeEndedError(Exception):
 
 
 async def eventually(reached: Callable[[], bool], what: str, within_s: float = START_WITHIN_S) -> None:
-    """Waits for a condition of another process. The TimeoutError names the condition."""
+    """Polls until `reached` returns true, or raises a TimeoutError that mentions `what`."""
     end = asyncio.get_running_loop().time() + within_s
     while not await asyncio.to_thread(reached):
         if asyncio.get_running_loop().time() > end:
@@ -48,22 +54,23 @@ async def eventually(reached: Callable[[], bool], what: str, within_s: float = S
 
 
 class NodeProcess:
-    """One node.
+    """The process of one node, across restarts.
 
     Attributes:
-        id: its id in the cluster; 0: not known yet.
-        is_paused: it was stopped by SIGSTOP.
-        starts: how often it was started.
-        namespace: the network namespace of its host; None: that of the harness.
-        release: the variables that select an earlier program; empty: that of this checkout.
-        tls: for its HTTP port; None: plaintext.
-        process: the last process; None: it was never started.
+        id: The node's id in the cluster, or 0 if it is not known yet.
+        is_paused: Whether the process was stopped by SIGSTOP.
+        starts: The number of times that the node was started.
+        namespace: The network namespace of the node's host, or None if it shares the harness's.
+        release: The environment variables that select an earlier release. If empty, the node runs this
+            checkout.
+        tls: The TLS context for calls to the HTTP port, or None for plaintext.
+        process: The most recent process, or None if the node was never started.
     """
 
     role = "node"
 
     def __init__(self, spec: NodeSpec, program: tuple[str, ...], environment: Mapping[str, str]) -> None:
-        """program: Python arguments that run a node, such as ("-m", "holdfast_node")."""
+        """Prepares a node that runs Python with the arguments `program`, such as `-m holdfast_node`."""
         self.spec = spec
         self.number = spec.number
         self.id = spec.number
@@ -84,7 +91,10 @@ class NodeProcess:
         flags: Sequence[str] = (),
         cwd: Path | None = None,
     ) -> None:
-        """Starts the process without waiting for it. flags: arguments in place of the configuration file."""
+        """Starts the process without waiting for it.
+
+        If `flags` are given, they replace the --config argument.
+        """
         assert not self.is_running, f"{self.role} {self.number} is already running"
         command = [sys.executable, *self.program, *(flags or ("--config", str(self.spec.config)))]
 
@@ -110,21 +120,20 @@ class NodeProcess:
 
     @property
     def pid(self) -> int:
-        """The process id; 0: not running."""
+        """The process id, or 0 if the node is not running."""
         return self.process.pid if self.process is not None and self.is_running else 0
 
     @property
     def is_running(self) -> bool:
-        """Whether the process exists."""
         return self.process is not None and self.process.poll() is None
 
     @property
     def status(self) -> int | None:
-        """The exit status of the last process; -N: ended by signal N; None: it is running."""
+        """The last process's exit status (-N if signal N ended it), or None if it has not exited."""
         return None if self.process is None else self.process.poll()
 
     def kill(self) -> bool:
-        """Sends SIGKILL and reaps the process. False: it was not running."""
+        """Sends SIGKILL and reaps the process. Returns False if it was not running."""
         if self.process is None or not self.is_running:
             return False
         self.process.send_signal(signal.SIGKILL)
@@ -154,7 +163,7 @@ class NodeProcess:
         self.is_paused = False
 
     def state(self) -> str:
-        """The state letter from /proc (T: stopped); empty: no such process."""
+        """Returns the state letter from /proc (T for stopped), or "" if there is no process."""
         try:
             with open(f"/proc/{self.pid}/stat", encoding="ascii") as file:  # noqa: PTH123
                 return file.read().rpartition(")")[2].split()[0]
@@ -162,7 +171,10 @@ class NodeProcess:
             return ""
 
     def is_ready(self) -> bool:
-        """Asks /readyz; blocks. Raises NodeEndedError."""
+        """Returns whether /readyz reports that the node is ready.
+
+        This call blocks, and raises NodeEndedError if the node has exited.
+        """
         if not self.is_running:
             raise NodeEndedError(
                 f"{self.role} {self.number} ended with status {self.status}:\n{self.log_tail()}"
@@ -173,7 +185,10 @@ class NodeProcess:
             return False
 
     def ask(self, path: str, *, token: str = "", within_s: float = 5.0) -> tuple[int, str]:
-        """Sends a GET to the HTTP port; blocks. Returns status and body. Raises OSError."""
+        """Sends a blocking GET to the HTTP port, and returns the status and body.
+
+        Raises OSError if the connection fails.
+        """
         url = f"{'https' if self.tls else 'http'}://{self.spec.http_address}{path}"
         direct = urllib.request.ProxyHandler({})
         opener = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=self.tls))
@@ -190,7 +205,7 @@ class NodeProcess:
         await eventually(self.is_ready, f"{self.role} {self.number} is ready", within_s)
 
     def log_tail(self) -> str:
-        """The end of the node's output."""
+        """Returns the last 4000 characters of the node's output."""
         return self.spec.log.read_text(errors="replace")[-4000:]
 
     def __repr__(self) -> str:

@@ -25,7 +25,7 @@ from holdfast_chaos.cluster.layout import DIRECT_ABOVE, PEERS_ABOVE
 from holdfast_chaos.cluster.links import Link, Links
 
 _RESET: Final = struct.pack("ii", 1, 0)  # l_onoff, l_linger: close sends RST
-_ACCEPT_PASSES: Final = 3  # of the loop, from an accepted socket to `connection_made`
+_ACCEPT_PASSES: Final = 3  # event loop passes between accepting a socket and `connection_made`
 
 
 class _End(asyncio.Protocol):
@@ -172,12 +172,13 @@ class Proxy:
         """Creates a proxy that does not listen yet.
 
         Args:
-            target: the node's number.
-            port: where the proxy listens on 127.0.0.1; the port for peers is at a fixed distance above.
-            behind: where the node listens; its port for peers is at the same distance.
-            links: of the cluster.
-            who: finds the party that connected, by its port and the proxy's.
-            rng: for jitter.
+            target: The node's number.
+            port: The port on 127.0.0.1 on which the proxy listens. The peer port is at a fixed offset above
+                it.
+            behind: The address on which the node listens. Its peer port is at the same offset.
+            links: The cluster's links.
+            who: A function that identifies the connecting party, given its port and the proxy's port.
+            rng: The source of randomness for jitter.
         """
         self.target = target
         self.port = port
@@ -190,7 +191,7 @@ class Proxy:
         self._servers: list[asyncio.Server] = []
 
     async def open(self) -> None:
-        """Starts to listen."""
+        """Starts listening on the main, direct and peer ports."""
         for above in (0, DIRECT_ABOVE, PEERS_ABOVE):
             await self._listen(above)
 

@@ -23,19 +23,22 @@ _SOCK_DIAG: Final = 4
 _BY_FAMILY: Final = 20
 _REQUEST: Final = 1
 _ANY: Final = 0xFFFFFFFF
-"""In a cookie or a set of states: any."""
+"""The wildcard value for a cookie or a set of socket states."""
 _HEADER: Final = struct.Struct("=IHHII")
 _QUESTION: Final = struct.Struct("=BBBBI")
 _ENDS: Final = struct.Struct("!HH16s16s")
 _REST: Final = struct.Struct("=III")
 _INODE: Final = struct.Struct("=I")
 _INODE_AT: Final = _HEADER.size + 68
-"""The offset in an answer of the last field of `struct inet_diag_msg`, which follows the header."""
+"""The offset of the inode in a response.
+
+It is the last field of `struct inet_diag_msg`, which follows the header.
+"""
 _LOOPBACK: Final = socket.inet_aton("127.0.0.1").ljust(16, b"\0")
 
 
 def inode_of(port: int, other_port: int) -> int | None:
-    """The inode of the loopback socket that connects `port` to `other_port`; None: there is none."""
+    """Returns the inode of the loopback socket that connects `port` to `other_port`, if any."""
     body = b"".join(
         (
             _QUESTION.pack(socket.AF_INET, socket.IPPROTO_TCP, 0, 0, _ANY),
@@ -50,11 +53,11 @@ def inode_of(port: int, other_port: int) -> int | None:
     if _HEADER.unpack_from(answer)[1] != _BY_FAMILY:
         return None  # an error: no such connection
     inode: int = _INODE.unpack_from(answer, _INODE_AT)[0]
-    return inode or None  # 0: the connection is closing, and no process owns it
+    return inode or None  # the inode is 0 if the connection is closing and no process owns it
 
 
 def sockets_of(pid: int) -> Iterator[int]:
-    """The inodes of the sockets that a process has open; none if it has ended."""
+    """Yields the inodes of a process's open sockets, or nothing if the process has exited."""
     folder = f"/proc/{pid}/fd"
     try:
         names = os.listdir(folder)  # noqa: PTH208 - there are hundreds, and Path objects would dominate the cost
@@ -81,13 +84,13 @@ class SocketOwners:
         self.scans = 0
 
     def __call__(self, port: int, other_port: int, pids: Mapping[int, int], otherwise: int) -> int | None:
-        """The party that connected from `port` to `other_port`; None: the connection is already closed.
+        """Returns the party that opened a connection, or None if the connection is already closed.
 
         Args:
-            port: of the party that connected.
-            other_port: where it connected to.
-            pids: process ids by party.
-            otherwise: the party of all other processes, including this one.
+            port: The source port of the connection.
+            other_port: The destination port of the connection.
+            pids: The process id of each party.
+            otherwise: The party to return for all other processes, including this one.
         """
         inode = inode_of(port, other_port)
         if inode is None:

@@ -13,7 +13,7 @@ from holdfast_chaos.cluster.holdfast_cli import run_cli
 
 @dataclass(frozen=True, order=True, slots=True)
 class Entry:
-    """An entry of a log. crc: of its content."""
+    """A log entry, represented by its index, its term and the CRC of its content."""
 
     index: int
     term: int
@@ -22,16 +22,16 @@ class Entry:
 
 @dataclass(slots=True)
 class Log:
-    """What a WAL holds of a group.
+    """The log of one group, as rebuilt from the records of a WAL.
 
     Attributes:
-        term: the latest term that the replica knew.
-        last: index of the last entry, or of the snapshot that replaces all entries.
-        born: term and index at the replica's creation; 0, 0: the dump no longer shows it, or it was not
-            created yet.
-        base: index of the latest snapshot; it replaces all entries up to there.
-        is_copy: the replica is still a copy that follows another group's log.
-        is_retired: the replica was removed.
+        term: The latest term that the replica knew.
+        last: The index of the last entry, or of the snapshot that replaces all entries.
+        born: The term and index at the replica's creation, or (0, 0) if the dump no longer shows them or the
+            replica has not been created yet.
+        base: The index of the latest snapshot, which replaces all entries up to that index.
+        is_copy: Whether the replica is still a copy that follows another group's log.
+        is_retired: Whether the replica was removed.
     """
 
     term: int = 0
@@ -49,7 +49,7 @@ class Log:
 
     @property
     def terms(self) -> list[tuple[int, int]]:
-        """(index, term) of each entry that begins a new term."""
+        """The index and term of each entry that begins a new term."""
         entries = self.entries
         before = [0, *(entry.term for entry in entries)]
         return [(e.index, e.term) for e, term in zip(entries, before, strict=False) if e.term != term]
@@ -117,13 +117,16 @@ _CHANGES: Final[dict[str, Callable[[Log, dict[str, Any]], None]]] = {
 
 
 async def dumped(folder: Path) -> bytes:
-    """The output of `holdfast wal dump`; empty if the command failed."""
+    """Runs `holdfast wal dump` on a folder and returns its output, or no bytes if it failed."""
     status, out = await run_cli("wal", "dump", str(folder), "-o", "json")
     return out if status == 0 else b""
 
 
 def logs(dump: bytes) -> dict[int, Log]:
-    """The log of each group, sorted by group. If an entry was written several times, the last one counts."""
+    """Parses a dump into the log of each group, sorted by group.
+
+    If an entry was written several times, the last write wins.
+    """
     found: dict[int, Log] = {}
     for group, kind, fields in _records(dump):
         if kind == "copying":

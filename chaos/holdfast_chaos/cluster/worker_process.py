@@ -11,12 +11,10 @@ from holdfast_chaos.cluster import layout
 from holdfast_chaos.cluster.node_process import NodeProcess
 
 PLAIN_COMMAND: Final = ("-m", "holdfast.cli")
-"""Runs the command line as users do."""
+"""The Python arguments that run the ordinary command line, as users do."""
 
 
 class WorkerProcess(NodeProcess):
-    """One worker."""
-
     role = "worker"
 
     def __init__(
@@ -29,7 +27,10 @@ class WorkerProcess(NodeProcess):
         command: tuple[str, ...] = PLAIN_COMMAND,
         host: str = "127.0.0.1",
     ) -> None:
-        """Writes its configuration, in a new folder below `home`. environment: names its cluster."""
+        """Writes the worker's configuration to a new folder under `home`.
+
+        The variables in `environment` tell the worker which cluster to connect to.
+        """
         spec = layout.NodeSpec(number, home / f"worker-{number}", 0, 0, layout.free_ports(1)[0], host)
         spec.folder.mkdir(parents=True)
         spec.config.write_text(

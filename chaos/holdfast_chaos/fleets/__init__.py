@@ -1,4 +1,4 @@
-"""Rollouts and the MQTT bridge under kills, judged by what documents and devices went through.
+"""Tests rollouts and the MQTT bridge under kills, using the history of documents and devices.
 
 stage.py          the nodes and workers of a run, and their kills
 rollout_judge.py  the observations of a bad and a good rollout, and the rules

@@ -1,4 +1,7 @@
-"""Judges the MQTT bridge by the changes that were made and the values that devices took. Pure."""
+"""Checks the MQTT bridge by comparing the updates with the values that devices applied.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +14,18 @@ from typing import Final, NamedTuple
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 QUIET: Final = "none"
-"""The fault of the changes whose time is measured."""
+"""The fault name for changes made without a fault. Only these count towards the p99."""
 FAULTS: Final = ("broker stopped", "broker killed", "bridge killed", "leader killed", "all killed")
 P99_MS: Final = 100.0
 
 
 class Change(NamedTuple):
-    """An acknowledged update. Each has a higher value than those before it; devices start with 0.
+    """An acknowledged update. Devices start at 0, and each update has a higher value than the ones before it.
 
     Attributes:
-        sent_ms: before the call.
-        due_ms: when the run stopped waiting for it. The device has no other change until then.
+        sent_ms: The time just before the call was made.
+        due_ms: The time at which the run stopped waiting for the update. The device gets no other update
+            until then.
     """
 
     device: str
@@ -32,7 +36,7 @@ class Change(NamedTuple):
 
 
 class Taken(NamedTuple):
-    """A device has applied a value, from a delta or from its whole shadow."""
+    """A value that a device applied, either from a delta or from its whole shadow."""
 
     value: int
     at_ms: float
@@ -40,12 +44,12 @@ class Taken(NamedTuple):
 
 @dataclass
 class Observed:
-    """One run.
+    """The observations from one MQTT run.
 
     Attributes:
-        down_ms: for each fault, from the kill until the processes were started again.
-        reported: the value in each document at the end.
-        failures: steps of the run that did not succeed.
+        down_ms: For each fault, the times at which the processes were killed and were running again.
+        reported: The reported value in each document at the end of the run.
+        failures: The steps of the run that failed.
     """
 
     changes: list[Change] = field(default_factory=list)
@@ -55,13 +59,13 @@ class Observed:
     failures: list[str] = field(default_factory=list)
 
     def delay_ms(self, change: Change) -> float:
-        """Until its device had it; infinite if that was not in time."""
+        """Returns how long a change took to reach its device, or infinity if it was late or lost."""
         times = [at_ms for value, at_ms in self.taken[change.device] if value == change.value]
         return times[0] - change.sent_ms if times and times[0] <= change.due_ms else math.inf
 
 
 def judge(seen: Observed, p99_ms: float = P99_MS) -> CheckResult:
-    """The verdict of a run, with its figures."""
+    """Checks the observations of an MQTT run, and returns the verdict with its stats."""
     delays: dict[str, list[float]] = defaultdict(list)
     for change in seen.changes:
         delays[change.fault].append(seen.delay_ms(change))

@@ -1,8 +1,8 @@
-"""Devices stay connected to Mosquitto while their settings change: first in peace, then across each fault.
+"""Changes the settings of devices connected to Mosquitto, first without faults, then with each.
 
-A delta has all differing fields, so a later change would repair a lost one. Hence a device gets at most one
-change in each round, and the next round waits until all have arrived. A `get` would repair it too, so every
-second device makes none when it connects again.
+A delta contains all fields that differ, so a later change would repair a lost one. Each device therefore gets
+at most one change per round, and the next round waits until all changes have arrived. A `get` would also
+repair the loss, so every second device sends none when it reconnects.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from holdfast_chaos.workloads.tasks import now_ms
 FIELD: Final = "number"
 DOWN_S: Final = 1.0
 AROUND_S: Final = 0.5
-"""Changes begin so long before a fault, and end so long after it."""
+"""How long before a fault the changes begin, and how long after it they end."""
 ROUND_S: Final = 15.0
-"""The rate of changes is such that each device would have one in this time."""
+"""The time that it would take to change every device once, which sets the rate of changes."""
 
 
 class Options(NamedTuple):
-    """seconds: of the changes without a fault."""
+    """The options of an MQTT run. `seconds` is the length of the round without faults."""
 
     seed: int
     devices: int
@@ -41,7 +41,7 @@ class Options(NamedTuple):
 
 
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
-    """The logs are written to `folder`."""
+    """Performs an MQTT run, writes its logs to `folder`, and returns the observations."""
     seen = Observed()
     with Mosquitto(folder / "broker") as broker:
         destinations = {"default": {"broker": broker.url}}
@@ -106,7 +106,7 @@ class _Run:
             await asyncio.sleep(AROUND_S)
             changing.cancel()
         taken = self._seen.taken
-        with suppress(TimeoutError):  # the judge names those that are missing
+        with suppress(TimeoutError):  # the judge reports the changes that did not arrive
             await until(lambda: sum(taken[c.device][-1].value == c.value for c in made), len(made), "arrived")
         self._seen.changes += [each._replace(due_ms=now_ms()) for each in made]
         await self._settled()

@@ -1,6 +1,7 @@
 """The devices of one rollout, and a watch that records each write of their desired section.
 
-It watches keys, because `Devices.Watch` would count as the device's fetch. It also wakes the devices.
+The watch is on the raw keys, because `Devices.Watch` would count as a fetch by the device. It also wakes each
+device whose document changes.
 """
 
 from __future__ import annotations
@@ -24,22 +25,31 @@ FIELD: Final = "interval"
 OTHER_FIELDS: Final = {"mode": "eco", "net": {"mtu": 1400}}
 LABELS: Final = {"model": "new"}
 OTHERS: Final = 20
-"""Devices with the same prefix, but other labels."""
+"""The number of extra devices that have the same prefix but different labels."""
 OFFLINE_EVERY, FIRST_OFFLINE = 10, 3
-"""In the order of the writes. Chance could take most of a small canary, and then a rollout waits."""
+"""Every tenth device goes offline, in the order of the writes and starting with the third.
+
+A random choice could take most of a small canary offline, which would make the rollout wait.
+"""
 OWN_DOCUMENTS_MAX: Final = 10_000
-"""A larger fleet gets copies of a hundred documents, which is much faster."""
+"""The largest fleet whose documents are created one by one.
+
+A larger fleet gets copies of a hundred documents, which is much faster.
+"""
 FETCHING_SHARE: Final = 0.05
-"""Of the devices that get the good value. The others report what the watch shows, as after a pushed delta."""
+"""The share of devices that fetch the good value with a sync.
+
+The others report the value that the watch shows, as they would after a pushed delta.
+"""
 
 
 class Fleet:
-    """A device that has the bad value never reports it.
+    """The simulated devices of one rollout, which report every value except the bad one.
 
     Attributes:
-        awake: while it is clear, all syncs wait.
-        written: the selected devices whose desired section has been written, in that order.
-        writes: how often that has happened.
+        awake: An event that blocks all syncs while it is clear.
+        written: The selected devices whose desired section has been written, in that order.
+        writes: The total number of those writes.
     """
 
     def __init__(self, client: holdfast.Client, prefix: str, size: int, seen: Seen, seed: int) -> None:
@@ -58,7 +68,7 @@ class Fleet:
         self.written: dict[str, None] = {}
 
     async def create(self) -> None:
-        """Each has a value of its own, and every seventh none."""
+        """Creates the device documents with different initial values. Every seventh has no value."""
         client = self._client
         own = self._names if len(self._names) <= OWN_DOCUMENTS_MAX else self._names[:100]
 
@@ -76,7 +86,7 @@ class Fleet:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Enters when the watch has seen every document."""
+        """Runs the watch and the devices, entering the block once the watch has seen every document."""
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._watch())]
             tasks += [group.create_task(self._serve()) for _ in range(CALLS_AT_ONCE)]
@@ -86,16 +96,16 @@ class Fleet:
                 task.cancel()
 
     def bring_back(self) -> None:
-        """The devices that were offline return."""
+        """Brings all offline devices back online."""
         returning, self._offline = self._offline, set()
         self._wake(sorted(returning))
 
     def switch_off(self, names: Iterable[str]) -> None:
-        """They neither sync nor report until `bring_back`."""
+        """Takes devices offline, so that they neither sync nor report until `bring_back` is called."""
         self._offline.update(names)
 
     async def settle(self) -> None:
-        """Returns when the watch has seen every write so far, and the devices have synced."""
+        """Waits until the watch has seen every write so far and the devices have synced."""
         marks = [f"{self._prefix}mark-{number}" for number in range(50)]  # some are in each shard
         goal = self._marks + len(marks)
         await self._client.put_many(dict.fromkeys(marks, b""))
@@ -123,7 +133,8 @@ class Fleet:
             self._seen.damaged[name] = fields
         histories = self._seen.others if name in self._others else self._seen.desired
         values = histories.setdefault(name, [])
-        # Each counts alone: a new value under the old revision, and the old value under a new one.
+        # A new value counts as a write even under the old revision, and so does the old value under a new
+        # revision.
         if revision == self._revisions.get(name) and value == values[-1]:
             return
         self._revisions[name] = revision

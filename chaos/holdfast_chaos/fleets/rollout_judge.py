@@ -1,4 +1,7 @@
-"""Judges a bad and a good rollout by the values that each document and each device had. Pure."""
+"""Checks a bad and a good rollout against the values that each document and device had.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +14,19 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 BAD: Final = -1
 GOOD: Final = 0
-"""The values of the two rollouts. The earlier ones are positive, or None for a missing field."""
+"""The values that the two rollouts set. Initial values are positive, or None if the field is missing."""
 CANARY_PERCENT: Final = 1
 NEEDED: Final = ("had_the_bad_value", "set_by_hand", "worker_kills", "node_kills")
-"""A run in which one of these figures is 0 is void. Kills count only between writes of the good value."""
+"""The stats that must be above zero, or the run is void.
+
+A kill counts only if it falls between writes of the good value.
+"""
 
 Value = int | None
 
 
 class Kill(NamedTuple):
-    """Of a worker or a node, after the first write of a rollout. at_ms: since 1970."""
+    """A kill of a worker or node after a rollout's first write. `at_ms` is Unix time."""
 
     role: str
     at_ms: float
@@ -28,22 +34,24 @@ class Kill(NamedTuple):
 
 @dataclass
 class Seen:
-    """One rollout.
+    """The observations from one rollout.
 
     Attributes:
-        desired: for each selected device, the field before the rollout and after each write of `desired`.
-        others: the same for devices that it does not select.
-        damaged: those whose other desired fields have changed, with these fields.
-        by_hand: what an operator has set while it was under way.
-        applied: the value that a device has after its last sync.
-        after_undo: the same when the undo had ended. kept: the devices that it named then.
-        undo_exit: the exit code of `rollout undo`. None: the SDK was used.
-        states: those in which the rollout has come to rest, in their order.
-        counts: of its status when it first came to rest.
-        stored: how many documents a search has found with its value at that time.
-        written_ms: the cluster's time of a late write of its value.
-        offline: how many devices were away until it had ended.
-        gaps: how often the watch of the documents has fallen behind a shard's history.
+        desired: For each selected device, the field's value before the rollout and after each write of the
+            desired section.
+        others: The same history for the devices that the rollout does not select.
+        damaged: The devices whose other desired fields changed, each with those fields.
+        by_hand: The values that an operator set while the rollout was in progress.
+        applied: The value that each device has after its last sync.
+        after_undo: The value that each device had when the undo ended.
+        kept: The devices that the rollout listed as kept when the undo ended.
+        undo_exit: The exit code of `rollout undo`, or None if the SDK was used.
+        states: The states in which the rollout ended or stalled, in order.
+        counts: The counts in the rollout's status when it first ended or stalled.
+        stored: The number of documents in which a search found the rollout's value at that time.
+        written_ms: The cluster's time of one of the rollout's last writes.
+        offline: The number of devices that were offline until the rollout ended.
+        gaps: How often the watch on the documents fell behind a shard's history.
     """
 
     desired: dict[str, list[Value]] = field(default_factory=dict)
@@ -65,7 +73,10 @@ class Seen:
 
 @dataclass
 class Observed:
-    """counts: further figures. failures: steps of the run that did not succeed."""
+    """The observations from both rollouts of a run.
+
+    `counts` holds additional stats, and `failures` lists the steps of the run that failed.
+    """
 
     bad: Seen = field(default_factory=Seen)
     good: Seen = field(default_factory=Seen)
@@ -74,7 +85,7 @@ class Observed:
 
 
 def judge(seen: Observed) -> CheckResult:
-    """The verdict of a run, with its figures."""
+    """Checks the observations of both rollouts, and returns the verdict with its stats."""
     figures = {
         "devices_of_the_bad_rollout": len(seen.bad.desired),
         "had_the_bad_value": len(_reached(seen.bad, BAD)),
@@ -119,7 +130,7 @@ def _of_the_kept(seen: Seen) -> Iterator[Finding]:
         yield Finding("kept", f"it runs {seen.after_undo[name]} after the undo, but is not named", name)
     for name in sorted(seen.kept - behind):
         yield Finding("kept", "it is named as kept, but does not run the value", name)
-    # It also exits with 1 for a device that goes back just after the deadline.
+    # The undo also exits with 1 if a device reverts just after the deadline.
     if seen.undo_exit not in (None, 1, 1 if behind else 0):
         yield Finding("kept", f"the undo has exit code {seen.undo_exit}, and {len(behind)} keep the value")
 

@@ -27,21 +27,31 @@ from holdfast_chaos.fleets.stage import (
 from holdfast_chaos.workloads.tasks import now_ms
 
 DEADLINE_S: Final = 3
-"""For the devices of the bad rollout."""
+"""The time that devices have to report the value of the bad rollout."""
 GOOD_DEADLINE_S: Final = 20
-"""It outlasts an election. The undo waits so long for the devices, which are off."""
+"""The device deadline of the good rollout, which is longer than an election.
+
+The undo waits this long for the devices, because they are offline by then.
+"""
 TAKEOVER_S: Final = 1.5
-"""So long a worker that has taken the bad rollout over can act before the run continues."""
+"""The time that a worker gets to act after taking over the bad rollout, before the run goes on."""
 KILL_S: Final = 2
-"""The rate of the good rollout leaves at least so much time for each kill."""
+"""The minimum time that the rate of the good rollout leaves for each kill."""
 GOOD_S_MIN: Final = 12
-"""So long it lasts at least. In a shorter one, a busy machine may kill only after the last write."""
+"""The minimum duration of the good rollout.
+
+In a shorter rollout on a busy machine, the kills might all come after the last write.
+"""
 BY_HAND: Final = 1_000_000_000
 UNDER_WAY: Final = ("running", "aborting", "undoing")
 
 
 class Options(NamedTuple):
-    """bad, good: the devices of each rollout. kills: in the good one."""
+    """The options of a rollout run.
+
+    `bad` and `good` are the numbers of devices in each rollout, and `kills` is the number of kills during the
+    good one.
+    """
 
     seed: int
     bad: int
@@ -50,7 +60,7 @@ class Options(NamedTuple):
 
 
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
-    """The logs are written to `folder`."""
+    """Performs both rollouts, writes the logs to `folder`, and returns the observations."""
     seen = Observed()
     async with staged(folder, programs, seen.failures, workers=2, destinations={}) as stage:
         steps = _Steps(options, stage, seen, say)
@@ -67,9 +77,11 @@ class _Steps:
         self._client = stage.client
 
     async def bad(self) -> None:
-        """Its worker and the leading node are killed twice: as the canary is written, and when it waits.
+        """Runs the bad rollout until it aborts, and then undoes it.
 
-        The devices sleep meanwhile. Otherwise they would have failed before the next worker has to decide.
+        Its worker and the leading node are killed twice: while the canary is being written, and while the
+        rollout waits. The devices sleep during that time. Otherwise they would already have failed before the
+        next worker has to decide.
         """
         seen = self._seen.bad
         fleet = await self._fleet("bad", self._options.bad, seen)
@@ -96,7 +108,7 @@ class _Steps:
             await fleet.settle()
 
     async def _after_undo(self, name: str, fleet: Fleet, seen: Seen) -> None:
-        """Records the kept devices, and what the devices run, when those that are on have answered."""
+        """Waits for the undo to settle, then records the kept devices and what each device runs."""
         await self._rest(name, seen)
         await fleet.settle()
 
@@ -106,15 +118,19 @@ class _Steps:
         seen.kept, seen.after_undo = await patiently(kept), dict(seen.applied)
 
     async def _set_by_hand(self, seen: Seen, having: list[str]) -> None:
-        """One device gets another value, and one the bad value that it has. Both must survive the undo."""
+        """Makes two manual updates, both of which must survive the undo.
+
+        One device gets a different value, and another is set to the bad value that it already has.
+        """
         for name, value in zip(having, (BY_HAND, BAD), strict=False):
             await self._client.devices.update(name, {FIELD: value})
             seen.by_hand[name] = value
 
     async def good(self) -> None:
-        """The kills are spread over its writes. The devices that are offline return when it has ended.
+        """Runs the good rollout with kills spread over its writes, and then undoes it.
 
-        Then it is undone, because a step that was given twice may show only as a wrong earlier value.
+        The offline devices return once the rollout has ended. The undo is needed because a step that was
+        applied twice may show up only as a wrong earlier value.
         """
         seen, size, kills = self._seen.good, self._options.good, self._options.kills
         fleet = await self._fleet("good", size, seen)
@@ -151,7 +167,7 @@ class _Steps:
             seen.written_ms = max(stamp.time_ms for stamp in found.desired.stamps.values())
 
     async def _kill_both(self, name: str) -> None:
-        """The leading node, and the worker of a rollout unless that has just ended."""
+        """Kills and restarts the leading node and, unless the rollout has just ended, its worker."""
         victims = [each for each in (await self._stage.holder(name), await self._stage.leader()) if each]
         self._say(f"killing {' and '.join(f'{each.role} {each.number}' for each in victims)}")
         await restart(*victims)
@@ -169,7 +185,7 @@ class _Steps:
         self._say(f"the {name} rollout has started")
 
     async def _rest(self, name: str, seen: Seen) -> None:
-        """Waits until it ends or stalls, and records its status."""
+        """Waits until a rollout ends or stalls, and records its status."""
         counts, since = dict[str, int](), time.monotonic()
         while True:
             status = await patiently(partial(self._client.rollouts.get, name))

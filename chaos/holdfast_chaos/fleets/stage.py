@@ -24,7 +24,7 @@ T = TypeVar("T")
 NAMESPACE: Final = "fleet"
 CALLS_AT_ONCE: Final = 128
 STALL_S_MAX: Final = 60.0
-"""A step that makes no progress for this long has failed."""
+"""The time without progress after which a step counts as failed."""
 
 
 class Programs(NamedTuple):
@@ -35,7 +35,7 @@ class Programs(NamedTuple):
 
 
 class _DirectCluster(Cluster):
-    """It has no proxies: they would share the harness's event loop with the devices, and delay both."""
+    """A cluster without proxies, which would compete with the devices for the harness's event loop."""
 
     def __init__(self, home: Path, program: tuple[str, ...]) -> None:
         super().__init__(home, program=program)
@@ -46,19 +46,22 @@ class _DirectCluster(Cluster):
 
 
 class Stage(NamedTuple):
-    """client: for NAMESPACE."""
+    """A running cluster, its workers, and a client connected to `NAMESPACE`."""
 
     cluster: Cluster
     workers: Sequence[WorkerProcess]
     client: holdfast.Client
 
     async def command(self, *words: str) -> str:
-        """The output of a command for NAMESPACE. Raises CommandFailedError."""
+        """Runs a `holdfast` command in `NAMESPACE` and returns its output.
+
+        Raises CommandFailedError if the command fails.
+        """
         where = ("-n", NAMESPACE, "--endpoints", self.cluster.endpoints, "--timeout", "30s")
         return (await checked_cli(*words, *where)).stdout
 
     async def holder(self, job: str) -> WorkerProcess | None:
-        """The worker that runs a job, as soon as there is one. None: the job is done."""
+        """Waits until a worker runs the job and returns that worker, or None if the job is done."""
         async with asyncio.timeout(STALL_S_MAX):
             while True:
                 # The client may not know the namespace of jobs yet, and then finds no job.
@@ -69,7 +72,7 @@ class Stage(NamedTuple):
                 await asyncio.sleep(0.2)
 
     async def leader(self) -> NodeProcess:
-        """The node that leads most shards."""
+        """Returns the node that leads the most shards."""
         return self.cluster.nodes[await self.cluster.most_leading()]
 
 
@@ -82,7 +85,10 @@ async def staged(
     workers: int,
     destinations: Mapping[str, Mapping[str, str]],
 ) -> AsyncIterator[Stage]:
-    """A step that fails inside the block ends it, and is added to `failures`."""
+    """Starts a cluster with workers and a client, and stops them when the block ends.
+
+    If a step inside the block fails, its error is appended to `failures` instead of being raised.
+    """
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(_DirectCluster(folder, programs.node))
         await cluster.start(init=True)
@@ -111,7 +117,7 @@ def _leaves(problem: BaseException) -> list[BaseException]:
 
 
 async def restart(*processes: NodeProcess, after_s: float = 1.0) -> None:
-    """Kills them, and returns when they are ready again."""
+    """Kills the processes, restarts them after `after_s`, and waits until they are ready."""
     for process in processes:
         if not process.kill():
             raise NodeEndedError(f"{process.role} {process.number} ended by itself: {process.log_tail()}")
@@ -123,7 +129,7 @@ async def restart(*processes: NodeProcess, after_s: float = 1.0) -> None:
 
 
 async def patiently(call: Callable[[], Awaitable[T]]) -> T:
-    """Repeats a call that is safe to repeat, as during an election."""
+    """Retries an idempotent call up to three times, for example to get through an election."""
     for _ in range(3):
         with suppress(HoldfastError):
             return await call()
@@ -132,7 +138,7 @@ async def patiently(call: Callable[[], Awaitable[T]]) -> T:
 
 
 async def for_each(items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
-    """Acts on many at a time."""
+    """Calls `act` on every item, with up to `CALLS_AT_ONCE` calls in flight."""
     waiting = iter(items)
 
     async def work() -> None:

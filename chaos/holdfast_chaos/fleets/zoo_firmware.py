@@ -1,4 +1,4 @@
-"""A device of the zoo, with the habits that its plan names. It knows only MQTT and AWS's payloads."""
+"""Simulates a zoo device with the behaviour in its plan, using only MQTT and AWS's payloads."""
 
 from __future__ import annotations
 
@@ -20,24 +20,27 @@ from holdfast_chaos.fleets.zoo_plan import FIELD, LATE_HARMS, SOAK_S, Device, Pl
 
 TICK_S: Final = 0.25
 BEAT_S: Final = 1.5
-"""Between two signs of life, where a rollout needs them, and between two naps."""
+"""The interval at which a device may go to sleep, or sends a heartbeat if the rollout needs one."""
 NOTICED_S: Final = SOAK_S + 1
-"""The broker notices a lost network so late that the will comes after the soak time."""
+"""The time until the broker notices a lost network, chosen so that the will follows the soak time."""
 CRASH_S: Final = 0.4
-"""After it has applied a value that makes it crash or reboot."""
+"""The time between applying a harmful value and crashing or rebooting."""
 DOZE_S: Final = 30.0
-"""The first sleep of a device that dozes. It begins with the rollout."""
+"""The length of a dozing device's long first sleep, which begins with the rollout."""
 CONFLICT: Final = 409
 
 
 class Animal:
-    """It repeats a request until it is answered, and drops what has a lower version than it knows.
+    """A simulated MQTT device.
+
+    It repeats each request until it gets a response, and ignores messages with a lower version than it
+    already knows.
 
     Attributes:
-        is_busy: the rollout has begun, so it naps, polls and gives signs of life.
-        is_off: it stays disconnected.
-        accepted: the field of its last report, once that is accepted.
-        refusals: of requests that AWS would have accepted.
+        is_busy: Whether the rollout has begun, which makes the device sleep, poll and send heartbeats.
+        is_off: Whether the device stays disconnected.
+        accepted: The field in the device's last report, once that report has been accepted.
+        refusals: The rejected requests that AWS would have accepted.
     """
 
     def __init__(self, broker: tuple[str, int], plan: Plan, device: Device) -> None:
@@ -63,7 +66,7 @@ class Animal:
 
     @property
     def is_settled(self) -> bool:
-        """It has nothing left to do."""
+        """Whether the device has nothing left to do."""
         if self.is_off:
             return self._client is None
         return bool(self._dead_at) or (self._is_subscribed and not self._open)
@@ -73,7 +76,7 @@ class Animal:
         return bool(self.device.harm) and self._runs == self._plan.value
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs the device until the task is cancelled."""
         try:
             while True:
                 self._tick(time.monotonic())
@@ -118,13 +121,13 @@ class Animal:
         elif "sleeps" in self._kinds and may_sleep and self._rng.random() < 0.5:
             self._wake_at, self._has_slept = now + self._rng.uniform(0.5, 4), True
             client.disconnect()
-        elif self._plan.value is None:  # no delta tells of a deletion
+        elif self._plan.value is None:  # deltas do not include deletions
             self.fetch()
         elif self._plan.heard_again and not self._is_harmed:
             self._report({"uptime": int(now)})
 
     def _doze(self, client: Client, now: float) -> None:
-        """A copy of the socket keeps the connection open, so that the broker learns nothing."""
+        """Goes to sleep without the broker noticing, by keeping a duplicate of the socket open."""
         earlier, self._abandoned = self._abandoned, cast("socket.socket", client.socket()).dup()
         is_long = earlier is None and self._got_at is None and self._rng.random() < 0.5
         self._wake_at, self._has_slept = now + (DOZE_S if is_long else self._rng.uniform(1, 8)), True
@@ -158,7 +161,7 @@ class Animal:
         client.subscribe([(self._topic + each, 1) for each in TOPICS])
 
     def _drop(self, link: socket.socket | None = None) -> None:
-        """Closes the connection without a word."""
+        """Closes the socket without sending an MQTT DISCONNECT."""
         if (client := self._client) is not None:
             link = link or cast("socket.socket", client.socket())
             asyncio.get_running_loop().remove_reader(link.fileno())
@@ -176,7 +179,7 @@ class Animal:
     # ---- requests ----
 
     def fetch(self) -> None:
-        """Asks for its shadow."""
+        """Requests the device's shadow."""
         self._ask("get", {})
 
     def _report(self, fields: dict[str, Value]) -> None:

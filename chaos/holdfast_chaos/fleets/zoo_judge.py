@@ -1,7 +1,8 @@
-"""Compares the verdicts of a rollout with what its simulated devices really run. Pure.
+"""Compares the verdicts of a rollout with the values that its simulated devices really run.
 
-A good rollout must not abort, and one for an obedient fleet must succeed. The others have deadlines that a
-fault can outlast, so there a device may be `failed` or `kept` although it is well.
+A good rollout must not abort, and a rollout to an obedient fleet must succeed. The other rollouts have
+deadlines that a fault can outlast, so they may mark a healthy device as `failed` or `kept`. This module does
+no I/O.
 """
 
 from __future__ import annotations
@@ -14,27 +15,28 @@ from holdfast_chaos.fleets.zoo_plan import GROWTH, LATE_HARMS, Device, Plan, Val
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 COUNT_S_MAX: Final = 6.0
-"""Without a fault, a worker saves a decision within this time of counting the devices."""
+"""The longest that a worker takes from counting the devices to saving a decision, without faults."""
 SIGNS_S: Final = 3.0
-"""So long after it has got the value, a device has crashed or restarted twice, and a bridge has noted it."""
+"""The time from receiving a harmful value until a bridge has recorded a crash or two restarts."""
 UNSENT: Final = ("waiting", "pending")
 BEHIND: Final = ("kept", "reverting")
 
 
 class Truth(NamedTuple):
-    """Of a device. got_at: when the rollout's value first reached it."""
+    """The value that a device really runs, and when the rollout's value first reached it."""
 
     runs: Value
     got_at: float | None = None
 
 
 class Look(NamedTuple):
-    """The rollout after a change of its state or stage. Times are monotonic seconds.
+    """A snapshot of the rollout after its state or stage changed. Times are monotonic seconds.
 
     Attributes:
-        counts: of its status.
-        unchanged_at: it still had the state and stage from before.
-        began_at: the outcomes were asked for. devices: when they had come.
+        counts: The counts in the rollout's status.
+        unchanged_at: A time at which the rollout still had its previous state and stage.
+        began_at: The time at which the outcomes were requested.
+        devices: The real state of each device when the outcomes had arrived.
     """
 
     state: str
@@ -48,16 +50,16 @@ class Look(NamedTuple):
 
 @dataclass
 class Observed:
-    """One seed.
+    """The observations from the run of one seed.
 
     Attributes:
-        shows_log: the broker reports connections to the bridge.
-        looks: the last one is from when all devices had returned.
-        faults: when each began, and when all was running again.
-        versions: what a device saw before and after its labels were set.
-        reports: the last one that was accepted, and what the document has.
-        refusals: of requests that AWS would have accepted.
-        reason: why the rollout has aborted by itself.
+        shows_log: Whether the broker reports connections to the bridge.
+        looks: The snapshots of the rollout. The last one was taken after all devices had returned.
+        faults: For each fault, when it began and when everything was running again.
+        versions: The version that a device saw before and after its labels were set.
+        reports: For each device, its last accepted report and the value in its document.
+        refusals: The rejected requests that AWS would have accepted.
+        reason: Why the rollout aborted on its own, if it did.
     """
 
     plan: Plan
@@ -74,7 +76,7 @@ class Observed:
         return not any(began < until and since < ended for began, ended in self.faults)
 
     def is_unseen(self, device: Device) -> bool:
-        """Whether it crashed or began to reboot during a fault, so that the cluster saw only silence."""
+        """Returns whether a fault hid the device's crash or reboots, so the cluster saw only silence."""
         got_at = self.looks[-1].devices[device.name].got_at if self.looks else None
         if got_at is None or device.harm not in LATE_HARMS:
             return False
@@ -83,7 +85,7 @@ class Observed:
 
 
 def judge(seen: Observed) -> CheckResult:
-    """The verdict of a seed. It names each rule once for a device."""
+    """Checks the observations of one seed, reporting each rule at most once per device."""
     found: dict[tuple[str, str], Finding] = {}
     for finding in _findings(seen):
         found.setdefault((finding.rule, finding.key), finding)

@@ -1,4 +1,4 @@
-"""What a seed of the zoo generates: its devices, its rollout, and what the operator does. Pure."""
+"""Generates the devices, the rollout and the operator's actions for a zoo seed, without I/O."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from typing import Final, NamedTuple
 
 FIELD: Final = "interval"
 NEW: Final = 0
-"""The value of a rollout. The earlier ones are positive."""
+"""The value that a rollout sets. The initial values are all positive."""
 GROWTH: Final = 3
 SOAK_S, LATE_SOAK_S = 0.5, 5.0
-"""The second is for fleets with one of LATE_HARMS."""
+"""The usual soak time, and the longer one for fleets that have one of `LATE_HARMS`."""
 PURPOSES: Final = ("obedient", "bad", "good", "partly bad", "bad", "unset")
-"""Seeds take them in turn. An obedient fleet stays connected, so its rollout and its undo must succeed."""
+"""The kinds of run, which consecutive seeds cycle through.
+
+An obedient fleet stays connected, so its rollout and its undo must succeed.
+"""
 KINDS: Final = {
     "changes": "reports a value only when it changes",
     "sleeps": "has a persistent session, asks for its shadow only once, and is often off",
@@ -39,13 +42,14 @@ Value = int | None
 
 
 class Device(NamedTuple):
-    """One of a fleet.
+    """The initial state and the behaviour of one simulated device.
 
     Attributes:
-        earlier: what it runs at first. is_desired: `desired` has that value too.
-        harm: one of HARMS, or empty.
-        is_away: it sleeps from before the rollout until that has ended.
-        forgets: it drops a setting that `desired` lacks.
+        earlier: The value that the device runs at first.
+        is_desired: Whether the desired section also has that value.
+        harm: One of `HARMS`, or an empty string if the rollout's value is harmless.
+        is_away: Whether the device sleeps from before the rollout starts until it has ended.
+        forgets: Whether the device drops a setting that is missing from the desired section.
     """
 
     thing: str
@@ -58,16 +62,17 @@ class Device(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Of its document."""
+        """The name of the device's document."""
         return f"{self.thing}/settings" if "named" in self.kinds else self.thing
 
 
 class Plan(NamedTuple):
-    """One seed.
+    """The fleet, the rollout and the operator's behaviour for one seed.
 
     Attributes:
-        patience_s: so long after the value has reached a device, the operator ends a rollout that still runs.
-        aborts: the operator then aborts it before the undo.
+        patience_s: How long the operator waits, after the value has reached a device, before ending a rollout
+            that is still running.
+        aborts: Whether the operator then aborts the rollout before undoing it.
     """
 
     seed: int
@@ -88,7 +93,10 @@ class Plan(NamedTuple):
 
 
 def plan_of(seed: int, *, shows_log: bool = True) -> Plan:
-    """Without the broker's log, only `heard_again` can show a crash, and nothing shows a restart."""
+    """Generates the plan for a seed, using only harms that the cluster is able to detect.
+
+    Without the broker's log, only `heard_again` can reveal a crash, and nothing reveals a restart.
+    """
     plan, rng = _plan_of(seed), random.Random(f"late {seed}")
     if plan.purpose == "good":
         devices = [
@@ -111,13 +119,14 @@ def _plan_of(seed: int) -> Plan:
     rng, purpose = random.Random(f"zoo {seed}"), PURPOSES[seed % len(PURPOSES)]
     heard_again = purpose not in {"obedient", "unset"} and rng.random() < 0.4
     unfit = {"obedient": "sleeps", "unset": "clears"}.get(purpose)
-    # Few kinds in each fleet, so that a whole canary can be of one.
+    # Each fleet has only a few kinds, so that a whole canary can consist of one kind.
     kinds = rng.sample(
         [kind for kind in KINDS if kind not in {unfit, "dozes"}], 5 if purpose == "obedient" else 2
     )
     harms = ["cut", "cut", "hangs"] if heard_again else ["hangs", "loops"]
     harmed_share = {"bad": 1, "partly bad": 0.4}.get(purpose, 0)
-    # Devices that were heard last go first, so a canary may pass before the value meets those that it harms.
+    # The most recently heard devices go first, so a canary may pass before the value reaches the devices that
+    # it harms.
     harms_the_early = purpose == "partly bad" and seed % 4 == 3
     devices = []
     for number in range(1, rng.randint(6, 10) + 1):

@@ -21,19 +21,28 @@ from holdfast_chaos.fleets.zoo_judge import Look, Observed
 from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, plan_of
 
 WAVE: Final = 40
-"""So many consecutive seeds share a cluster and its faults. Every second wave hides the broker's log."""
+"""The number of consecutive seeds that share a cluster and its faults.
+
+Every second wave hides the broker's log.
+"""
 FAULTS: Final = ("bridge killed", "broker stopped", "broker killed", "leader killed")
 PATIENT_S: Final = 120
 DEADLINES_S: Final = {"obedient": PATIENT_S, "bad": 3, "partly bad": 5, "good": 25, "unset": 5}
-"""By purpose. Short ones make a seed cheap. That of a good rollout outlasts a fault, but not a deep sleep."""
+"""The device deadline for each purpose of a run.
+
+Short deadlines make a seed cheap. The deadline of a good rollout outlasts a fault, but not a deep sleep.
+"""
 STARTS_S: Final = 6
-"""The rollouts start within this time, so that a fault meets them in different states."""
+"""The period over which the rollouts start, so that a fault hits them in different states."""
 POLL_S: Final = 0.5
 ENDS: Final = ("done", "aborted", "undone")
 
 
 class Options(NamedTuple):
-    """seeds: of one wave. finished: gets each of them as soon as it has ended."""
+    """The options of one wave of seeds.
+
+    `finished` is called with each seed's observations as soon as that seed ends.
+    """
 
     seeds: Sequence[int]
     shows_log: bool
@@ -49,7 +58,7 @@ def wave_of(seed: int) -> int:
 
 
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> None:
-    """The logs are written to `folder`."""
+    """Runs one wave of seeds on a new cluster, and writes the logs to `folder`."""
     failures: list[str] = []
     left = {
         seed: Observed(plan_of(seed, shows_log=options.shows_log), options.shows_log, failures=failures)
@@ -65,7 +74,7 @@ async def run(options: Options, programs: Programs, folder: Path, say: Callable[
 
 
 async def _settled(animals: Sequence[Animal]) -> None:
-    """Each has been at rest once. Some never rest for long."""
+    """Waits until each device has been idle at least once, since some never stay idle for long."""
     rested: set[Animal] = set()
 
     def count() -> int:
@@ -133,7 +142,7 @@ class _Wave:
             await restart(await self._stage.leader())
         else:
             self._broker.stop(kill=fault == "broker killed")
-            if fault == "broker killed":  # it would deliver again what it had saved at an earlier stop
+            if fault == "broker killed":  # it would redeliver messages saved at an earlier stop
                 self._broker.log.with_name("mosquitto.db").unlink(missing_ok=True)
             await asyncio.sleep(1)
             self._broker.start()
@@ -148,10 +157,14 @@ class _Seed:
         self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
         self.animals = [Animal(broker, seen.plan, device) for device in seen.plan.devices]
         self._versioned = [each for each in self.animals if "versions" in each.device.kinds]
-        self._unchanged_at = 0.0  # the rollout was as in the last look
+        self._unchanged_at = 0.0  # the last time that the rollout still matched the latest snapshot
 
     async def provision(self) -> None:
-        """The cluster has never heard of an early device, unless nothing else would tell its value."""
+        """Creates the document of each device.
+
+        An early device gets no reported value, so that the cluster has never heard from it, unless a report
+        is the only way to know its value.
+        """
         for device in self._plan.devices:
             own = {FIELD: device.earlier}
             is_unheard = "early" in device.kinds and device.is_desired and self._plan.value is not None
@@ -159,7 +172,7 @@ class _Seed:
             await self._devices.update(device.name, desired, reported=None if is_unheard else own)
 
     async def prepare(self) -> None:
-        """Sends devices to sleep, and sets a label between two reads of a version."""
+        """Puts the absent devices to sleep, and records whether setting a label changes a version."""
         await _settled(self.animals)
         for animal in self.animals:
             animal.is_off = animal.device.is_away
@@ -177,11 +190,14 @@ class _Seed:
         await patiently(partial(self._devices.update, animal.device.name, labels=labels))
 
     async def perform(self) -> None:
-        """The rollout, its end, the return of those that are away, and the undo, or these two in reverse."""
+        """Runs the rollout to its end, and then undoes it.
+
+        The absent devices return either before or after the undo.
+        """
         plan, rng = self._plan, random.Random(self._name)
         is_obedient, returns_first = plan.purpose == "obedient", rng.random() < 0.5
         deadline_s = DEADLINES_S[plan.purpose]
-        if plan.purpose == "good" and not self.seen.shows_log:  # as the guide says, it must cover any sleep
+        if plan.purpose == "good" and not self.seen.shows_log:  # the deadline must cover any sleep
             deadline_s, returns_first = PATIENT_S, True
         await asyncio.sleep(rng.uniform(1, STARTS_S))
         for animal in self.animals:
@@ -197,7 +213,7 @@ class _Seed:
                 await asyncio.sleep(POLL_S)
         await self._follow(ENDS, PATIENT_S if is_obedient else plan.patience_s)
         if not await self._follow(ENDS, 0, looks_anyway=True) and plan.aborts:
-            with suppress(InvalidError):  # it has just ended
+            with suppress(InvalidError):  # the rollout has just ended
                 await patiently(partial(self._rollouts.abort, self._name))
             await self._must_reach(ENDS)
         if returns_first:
@@ -220,7 +236,10 @@ class _Seed:
             raise TimeoutError(f"the rollout has not become {' or '.join(states)}")
 
     async def _follow(self, states: Sequence[str], limit_s: float, *, looks_anyway: bool = False) -> bool:
-        """Looks at each new state and stage. Returns whether one of `states` came in time."""
+        """Polls the rollout and takes a snapshot of each new state and stage.
+
+        Returns whether it reached one of `states` within `limit_s`.
+        """
         looks, end = self.seen.looks, time.monotonic() + limit_s
         while True:
             unchanged_at, polled_at = self._unchanged_at, time.monotonic()
@@ -245,7 +264,11 @@ class _Seed:
         return {each.device: each.outcome async for each in self._rollouts.devices(self._name)}
 
     async def _read_reports(self) -> None:
-        """A bridge that restarts may store an earlier report once more, and then the later one."""
+        """Records each device's last accepted report together with the value in its document.
+
+        A mismatch is retried, because a restarting bridge may store an earlier report again before it stores
+        the later one.
+        """
         for animal in self.animals:
             name = animal.device.name
             if animal.refusals:

@@ -1,4 +1,4 @@
-"""What an operation read and wrote, key by key, for checkers that look at single values.
+"""Extracts the keys that an operation read and wrote, for checkers of single values.
 
 Transactions and scans are split into their keys here (`unit_model.py` describes their form), so a value read
 in a transaction counts like any other value read.
@@ -14,7 +14,10 @@ from holdfast_chaos.history.record import Type
 
 
 class KeyRead(NamedTuple):
-    """A key as an answer showed it. value: None: it did not exist; revision: None: not reported."""
+    """The state of a key as shown by a response.
+
+    `value` is None if the key did not exist, and `revision` is None if the response did not include it.
+    """
 
     key: str
     value: Any
@@ -22,7 +25,11 @@ class KeyRead(NamedTuple):
 
 
 class KeyWrite(NamedTuple):
-    """A change of a key. value: None unless it is a put; revision: None: unknown; 0: it changed nothing."""
+    """A write to one key.
+
+    `value` is None unless the write is a put. `revision` is None if it is unknown, or 0 if the write changed
+    nothing.
+    """
 
     key: str
     value: Any
@@ -31,7 +38,7 @@ class KeyWrite(NamedTuple):
 
 
 def reads_of(operation: Operation) -> tuple[KeyRead, ...]:
-    """The keys that the answer shows."""
+    """Returns the keys, values and revisions that an operation's response shows."""
     reply = operation.reply
     if reply is None or reply.type is not Type.OK or reply.error is not None:
         return ()
@@ -59,14 +66,14 @@ def _reads_of_txn(operation: Operation) -> tuple[KeyRead, ...]:
 
 
 def _taken(operation: Operation) -> Sequence[Any]:
-    """The steps of the branch that ran."""
+    """Returns the steps of the transaction branch that ran."""
     branch = "then" if operation.result["succeeded"] else "otherwise"
     steps: Sequence[Any] = operation.argument.get(branch, ())
     return steps
 
 
 def writes_of(operation: Operation) -> tuple[KeyWrite, ...]:
-    """The changes that it made, or may have made; none if it was refused."""
+    """Returns the writes that an operation made or may have made. A refused one has none."""
     if operation.outcome is Type.FAIL or not operation.is_write:
         return ()
     key, revision = operation.key or "", operation.revision
@@ -92,7 +99,7 @@ def _writes_of_txn(operation: Operation) -> tuple[KeyWrite, ...]:
 
 
 def puts_of(operation: Operation) -> tuple[tuple[str, Any], ...]:
-    """Every (key, value) that it tried to write, with any outcome."""
+    """Returns every (key, value) pair that an operation tried to put, whatever the outcome."""
     if operation.f == "put":
         return ((operation.key or "", operation.argument),)
     if operation.f == "txn":

@@ -1,8 +1,8 @@
-"""The writes of keys that have one writer each, for judging a copy of them: a table, or another region.
+"""The history of single-writer keys, used to check a copy in a table or in another region.
 
-A writer sends the writes of a key one after another, and none after one whose outcome is unknown. So their
-order is known. Times are ms of the wall clock. A writer notes the start of a call before it and the answer
-after it, so a slow harness can miss a fault but cannot invent one.
+A writer sends the writes of a key one at a time and stops after an unknown outcome, so their order is known.
+Times are wall-clock milliseconds. A writer records the start time before the call and the end time after it,
+so a slow harness can miss a violation but cannot invent one.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ class Write(NamedTuple):
     """A write that was not refused.
 
     Attributes:
-        value: unique among all writes; None: it removes the key.
-        acked_ms: infinite if its outcome is unknown.
+        value: A value that is unique among all writes, or None if the write removes the key.
+        acked_ms: The time of the acknowledgement, or infinity if the outcome is unknown.
     """
 
     value: str | None
@@ -26,14 +26,14 @@ class Write(NamedTuple):
 
 
 def last_acknowledged(writes: Sequence[Write], before_ms: float = math.inf) -> int:
-    """The position of the last write that was acknowledged before a time; -1: none."""
+    """Returns the position of the last write acknowledged before a time, or -1 if there is none."""
     return max((at for at, write in enumerate(writes) if write.acked_ms < before_ms), default=-1)
 
 
 def source_of(
     writes: Sequence[Write], value: str | None, first: int, seen_ms: float = math.inf
 ) -> int | None:
-    """The earliest write, from position `first` on, that explains a value seen in a copy, if any.
+    """Returns the position of the earliest write from `first` on that explains a value, or None.
 
     Position -1 means the time before the first write, when the key was absent.
     """

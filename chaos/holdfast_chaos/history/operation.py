@@ -1,4 +1,4 @@
-"""Operations: the invoke and the reply of a client's request, joined.
+"""Pairs the invoke and reply events of each client request into an operation.
 
 Invariants: a process has at most one operation in flight. A reply belongs to that operation and has the same
 `f` and key. After an `info` reply the process is retired, because the operation may still take effect while
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from holdfast_chaos.history.record import Event, RecordError, Type
 
 FOREVER: Final = 2**63
-"""Later than any time in a record."""
+"""A time that is later than any time in a record."""
 
 WRITES: Final = frozenset(
     {"put", "delete", "increment", "touch", "txn", "append", "add", "transfer", "delete_range"}
@@ -28,7 +28,10 @@ WRITES: Final = frozenset(
 
 
 class Ending(StrEnum):
-    """How an operation ended, in words for people. The record has `fail` for an unmet condition too."""
+    """The outcome of an operation as shown to people.
+
+    Unlike the record's `fail`, it distinguishes an unmet condition from a failure.
+    """
 
     OK = "ok"
     CONDITION_NOT_MET = "condition not met"
@@ -37,7 +40,7 @@ class Ending(StrEnum):
 
 
 def ending_of(reply: Event | None) -> Ending:
-    """The ending that a reply stands for; None: there was no reply."""
+    """Returns the ending that a reply stands for, which is UNKNOWN if `reply` is None."""
     if reply is None or reply.type is Type.INFO:
         return Ending.UNKNOWN
     if reply.type is Type.OK:
@@ -46,29 +49,29 @@ def ending_of(reply: Event | None) -> Ending:
 
 
 class Operation(NamedTuple):
-    """An invoke and its reply. reply: None if the record ends before it."""
+    """An invoke event and its reply, which is None if the record ends first."""
 
     invoke: Event
     reply: Event | None = None
 
     @property
     def start_ns(self) -> int:
-        """The earliest time at which it can have taken effect."""
+        """The earliest time at which the operation can have taken effect."""
         return self.invoke.time_ns
 
     @property
     def end_ns(self) -> int:
-        """The latest time at which it can have taken effect; FOREVER if the outcome is unknown."""
+        """The latest time at which the operation can have taken effect, or `FOREVER` if unknown."""
         return FOREVER if self.reply is None or self.reply.type is Type.INFO else self.reply.time_ns
 
     @property
     def outcome(self) -> Type:
-        """OK, FAIL or INFO (unknown)."""
+        """The type of the reply: OK, FAIL, or INFO if the outcome is unknown."""
         return Type.INFO if self.reply is None else self.reply.type
 
     @property
     def ending(self) -> Ending:
-        """The outcome as it is shown."""
+        """The outcome as shown in reports."""
         return ending_of(self.reply)
 
     @property
@@ -78,32 +81,32 @@ class Operation(NamedTuple):
 
     @property
     def key(self) -> str | None:
-        """The key, or the object, that it is about."""
+        """The key or object that the operation acts on."""
         return self.invoke.key
 
     @property
     def argument(self) -> Any:
-        """What the client sent."""
+        """The value that the client sent."""
         return self.invoke.value
 
     @property
     def result(self) -> Any:
-        """What the client got back; None: nothing, or unknown."""
+        """The value that the client received, or None if there is none or it is unknown."""
         return None if self.reply is None else self.reply.value
 
     @property
     def revision(self) -> int | None:
-        """The revision in the reply; None: unknown."""
+        """The revision in the reply, or None if it is unknown."""
         return None if self.reply is None else self.reply.revision
 
     @property
     def error(self) -> str | None:
-        """The reason of the failure in the reply."""
+        """The error reason in the reply, if there is one."""
         return None if self.reply is None else self.reply.error
 
     @property
     def level(self) -> str:
-        """The consistency level at which it was served; if it was not answered, the requested one."""
+        """The consistency level that was served, or the requested level if no reply states one."""
         served = None if self.reply is None else self.reply.level
         return served or self.invoke.level or "LINEARIZABLE"
 
@@ -114,17 +117,20 @@ class Operation(NamedTuple):
 
     @property
     def is_write(self) -> bool:
-        """Whether it may have had an effect."""
+        """Whether this kind of operation can change data."""
         return self.invoke.f in WRITES
 
     @property
     def is_ok(self) -> bool:
-        """Whether it certainly took effect."""
+        """Whether the operation is known to have succeeded."""
         return self.reply is not None and self.reply.type is Type.OK
 
 
 def pair(events: Iterable[Event]) -> tuple[Operation, ...]:
-    """Joins events to operations, in the order of their invokes. Raises RecordError."""
+    """Pairs events into operations, in the order of their invokes.
+
+    Raises RecordError if the invokes and replies do not match up.
+    """
     operations: list[Operation] = []
     in_flight: dict[int, int] = {}  # process -> index in operations
     retired: set[int] = set()
@@ -157,12 +163,12 @@ def pair(events: Iterable[Event]) -> tuple[Operation, ...]:
 
 
 def notes(events: Iterable[Event]) -> tuple[Event, ...]:
-    """The notes among the events."""
+    """Returns the events that are notes."""
     return tuple(event for event in events if event.type is Type.NOTE)
 
 
 def text_of(operation: Operation) -> str:
-    """An operation as one line of text."""
+    """Formats an operation as one line of text."""
     invoke, reply = operation.invoke, operation.reply
     what = [invoke.f, invoke.key or ""]
     if invoke.value is not None:

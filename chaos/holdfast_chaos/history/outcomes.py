@@ -16,7 +16,7 @@ from holdfast_chaos.history.record import Type
 
 
 def closing_type(failure: BaseException, *, is_write: bool) -> Type:
-    """The type of the reply when the call raised `failure`."""
+    """Returns the type of reply to record for a call that raised `failure`."""
     if not is_write:
         return Type.FAIL
     if isinstance(failure, HoldfastError):
@@ -28,12 +28,12 @@ def closing_type(failure: BaseException, *, is_write: bool) -> Type:
 
 
 def reason_text(failure: BaseException) -> str:
-    """The `error` field of the reply: the SDK's reason, or the class of any other exception."""
+    """Returns the reply's `error` field: the SDK's reason, or else the exception's class name."""
     return failure.reason.name if isinstance(failure, HoldfastError) else type(failure).__name__
 
 
 def present_revision(failure: BaseException) -> int | None:
-    """The key's revision, if the write failed because its condition did not hold; None: not reported."""
+    """Returns the key's current revision as reported by a failed condition, or None."""
     if isinstance(failure, HoldfastError) and failure.reason is Reason.CONDITION_FAILED:
         return failure.revision
     return None

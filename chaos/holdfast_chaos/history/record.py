@@ -1,6 +1,6 @@
 """The record of a run: the history of all operations, and notes of the harness, one per line.
 
-Line 1 is the header with the facts of the run. Every other line is one event: a JSON object with the fields
+Line 1 is the header, which describes the run. Every other line is one event: a JSON object with the fields
 of `Event`, without those that do not apply. Times are in ns, from the recorder's clock, and never decrease.
 
     {"record":1,"version":"0.1.0","seed":7,"workload":"register","nemeses":["kill-leader"],"nodes":3,"command":"..."}
@@ -32,12 +32,10 @@ from typing import Any, Final, NamedTuple
 FORMAT: Final = 1
 """The version of the format, in `record`. It changes when the meaning of lines changes."""
 LOAD_END: Final = "load-end"
-"""The note between the load and the final reads."""
+"""The name of the note that separates the load from the final reads."""
 
 
 class Type(StrEnum):
-    """The type of an event."""
-
     INVOKE = "invoke"
     OK = "ok"
     FAIL = "fail"
@@ -55,17 +53,17 @@ class RecordError(ValueError):
 
 
 class Header(NamedTuple):
-    """The facts of a run.
+    """The first line of a record, which describes the run.
 
     Attributes:
-        version: of the program under test.
-        seed: repeats the same requests and the same faults.
-        workload: selects the checkers.
-        nemeses: the kinds of faults; empty: none.
-        nodes: number of nodes in the cluster.
-        command: the command line that repeats the run.
-        namespace: of all keys.
-        settings: further facts by name, such as bounds for the checkers.
+        version: The version of the program under test.
+        seed: The random seed, which reproduces the same requests and faults.
+        workload: The name of the workload, which determines the checkers.
+        nemeses: The kinds of faults that were injected, if any.
+        nodes: The number of nodes in the cluster.
+        command: The command line that repeats the run.
+        namespace: The namespace of all keys.
+        settings: Further parameters by name, such as bounds for the checkers.
     """
 
     version: str
@@ -79,28 +77,32 @@ class Header(NamedTuple):
 
 
 class Event(NamedTuple):
-    """One line after the header.
+    """An invoke, a reply or a note, stored as one line of a record.
 
     Attributes:
-        process: has at most one operation in flight; 0: the harness itself.
-        type: see the module docstring.
-        f: the name of the operation or note.
-        time_ns: from the recorder's clock.
-        key: the key, or the object that is checked as a whole (a list, a unit of keys).
-        value: invoke: the argument; ok: the result; note: its content.
-        level: invoke: the requested consistency level of a read; ok: the level at which it was served.
-        bound_ms: invoke of a BOUNDED read: the maximum age.
-        or_linearizable: invoke: the read may be served LINEARIZABLE instead.
-        expect: invoke of a conditional write: the key's revision, "absent" or "present".
-        ttl_ms: invoke: the time to live; ok: what is left of it.
-        want_previous: invoke: the write returns the previous value.
-        node, group, applied_index, age_ms: which node answered, from which state, and its maximum age.
-        by_lease: ok: a lease has served the read.
-        revision: ok: the revision of the write (0: nothing changed) or of the key that was read (0: it does
-            not exist); fail with CONDITION_FAILED: the key's current revision.
-        error: fail, info: the reason. ok: PREVIOUS_NOT_KEPT, the write took effect but its result is lost.
-        session: whose guarantees apply; without it each process is a session.
-        line: the line number in the file; not stored.
+        process: The logical client, which has at most one operation in flight. Process 0 is the harness
+            itself.
+        type: Whether the event is an invoke, a note, or one of the three kinds of reply.
+        f: The name of the operation or note.
+        time_ns: The time on the recorder's clock.
+        key: The key, or the object that is checked as a whole, such as a list or a unit of keys.
+        value: The argument of an invoke, the result of an `ok` reply, or the content of a note.
+        level: The consistency level of a read, as requested in an invoke or as served in an `ok` reply.
+        bound_ms: The maximum age, in the invoke of a BOUNDED read.
+        or_linearizable: In an invoke, whether the read may be served at LINEARIZABLE instead.
+        expect: The condition in the invoke of a write: the key's revision, "absent" or "present".
+        ttl_ms: The time to live in an invoke, or the remaining time in an `ok` reply.
+        want_previous: In an invoke, whether the write returns the previous value.
+        node, group, applied_index, age_ms: The replica that responded, the index of its state, and the
+            maximum age of that state.
+        by_lease: In an `ok` reply, whether the read was served by a lease.
+        revision: In an `ok` reply, the revision of the write (0 if nothing changed) or of the key that was
+            read (0 if it does not exist). In a `fail` reply with CONDITION_FAILED, the key's current
+            revision.
+        error: The reason for a `fail` or `info` reply. In an `ok` reply, PREVIOUS_NOT_KEPT means that the
+            write took effect but its result was lost.
+        session: The session whose guarantees apply. By default, each process is its own session.
+        line: The line number in the file. This field is not stored.
     """
 
     process: int
@@ -127,7 +129,7 @@ class Event(NamedTuple):
 
 
 class Record(NamedTuple):
-    """A whole record. torn: the last line was incomplete and was dropped."""
+    """The header and events of a run. `torn` is true if an incomplete last line was dropped."""
 
     header: Header
     events: tuple[Event, ...]
@@ -171,19 +173,19 @@ _TYPES: Final = frozenset(Type)
 _LEVELS: Final = frozenset({"LINEARIZABLE", "SESSION", "BOUNDED", "ANY"})
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
-"""Kept, because `json.dumps` with these options would create a new encoder for each line."""
+"""A shared encoder, because `json.dumps` with these options would create one for each line."""
 
 assert tuple(_FIELDS) == Event._fields[:-1], "every field has its types here, in the order of storage"
 
 
 def encode_header(header: Header) -> str:
-    """The first line, without its newline."""
+    """Encodes the header as one line of JSON, without a newline."""
     fields = {"record": FORMAT, **header._asdict(), "nemeses": list(header.nemeses)}
     return json.dumps({**fields, "settings": dict(header.settings)}, ensure_ascii=False)
 
 
 def encode_event(event: Event) -> str:
-    """One line, without its newline."""
+    """Encodes an event as one line of JSON, without a newline."""
     fields = {name: value for name, value in zip(_FIELDS, event, strict=False) if value is not None}
     return _ENCODER.encode(fields)
 

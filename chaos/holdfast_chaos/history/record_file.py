@@ -19,7 +19,7 @@ class RecordFile:
     """A record being written. It never continues an existing file."""
 
     def __init__(self, path: Path, header: Header) -> None:
-        """Raises FileExistsError."""
+        """Creates the file and writes the header. Raises FileExistsError if the file exists."""
         self._file = path.open("x", encoding="utf-8", newline="\n")
         self._file.write(encode_header(header) + "\n")
         self._file.flush()

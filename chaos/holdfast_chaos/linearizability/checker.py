@@ -33,15 +33,18 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 STORY_LINES_MAX: Final = 40
 SHRINK_STEPS_MAX: Final = 1_000_000
-"""Steps for making a violation smaller. If they run out, a longer violation is reported."""
+"""The step budget for shrinking a violation. If it runs out, a longer example is reported."""
 
 
 UNSEEN: Final = "\0unseen"
-"""Replaces the value of a write of unknown outcome if no read shows it."""
+"""The placeholder value for a write whose outcome is unknown and which no read shows."""
 
 
 class Model(NamedTuple):
-    """What the search knows of an object; see `model.py`. any_state: None: checks start at the beginning."""
+    """The sequential model of one kind of object, such as the register in `model.py`.
+
+    If `any_state` is None, checks must start at the beginning of the history.
+    """
 
     functions: frozenset[str]
     model_op: Callable[..., Any]
@@ -70,9 +73,11 @@ UNIT: Final = Model(
 
 
 class Part(NamedTuple):
-    """A part of the operations on one object: those that ended at `since` or later, as known by `until`.
+    """A time window of the operations on one object.
 
-    since: None: from the beginning, in the initial state; otherwise the object may begin in any state.
+    It covers the operations that ended at `since` or later, with the outcomes known by `until`. If `since` is
+    None, the window starts at the beginning, in the initial state. Otherwise the object may start in any
+    state.
     """
 
     operations: Sequence[Operation]
@@ -80,16 +85,16 @@ class Part(NamedTuple):
     until: int = FOREVER
 
     def begins_in(self, operation: Operation) -> bool:
-        """Whether an operation began in the part."""
+        """Returns whether an operation began at or after the start of the window."""
         return self.since is None or operation.start_ns >= self.since
 
     def shows(self, operation: Operation) -> bool:
-        """Whether an operation overlaps the part."""
+        """Returns whether an operation overlaps the window."""
         return operation.start_ns <= self.until and (self.since is None or operation.end_ns >= self.since)
 
 
 def calls_of(part: Part, of: Model) -> list[Call]:
-    """The calls to order, sorted by start."""
+    """Converts the operations of a window to calls for the search, sorted by start time."""
     found: list[Call] = []
     for operation in part.operations:
         start, end = operation.start_ns, operation.end_ns
@@ -110,7 +115,10 @@ def calls_of(part: Part, of: Model) -> list[Call]:
 
 
 def _with_seen_writes(calls: list[Call], part: Part) -> list[Call]:
-    """If its value was read, a write of unknown outcome took effect there, before the read ended."""
+    """Uses the values that were read to resolve writes whose outcome is unknown.
+
+    If a read shows the value of such a write, the write took effect at that revision, before the read ended.
+    """
     seen: dict[str, list[Call]] = {}
     written: dict[str, int] = {}
     replaced = {call.op.previous for call in calls}
@@ -143,7 +151,7 @@ def _with_seen_writes(calls: list[Call], part: Part) -> list[Call]:
 
 
 def check_part(part: Part, of: Model, budget: Budget) -> SearchResult:
-    """Whether a part of the operations on an object has an explanation."""
+    """Searches for a linearization of the operations in one window."""
     if part.since is not None:
         assert of.any_state is not None
         perishable = any(operation.invoke.ttl_ms for operation in part.operations)
@@ -160,13 +168,13 @@ def check(
     steps_per_key: int = STEPS_MAX,
     is_over: Callable[[], bool] | None = None,
 ) -> CheckResult:
-    """Checks every key.
+    """Checks that the history of every key is linearizable.
 
     Args:
-        operations: of a record.
-        of: the model of a key.
-        steps_per_key: the budget; a key that needs more steps is UNKNOWN.
-        is_over: whether the time for all keys is up.
+        operations: The operations of a record.
+        of: The sequential model of a key.
+        steps_per_key: The search budget. A key that needs more steps is UNKNOWN.
+        is_over: A function that returns whether the timeout for all keys has expired.
     """
     keys: dict[str, list[Operation]] = {}
     strange: set[str] = set()
@@ -192,7 +200,7 @@ def check(
 
 
 def explain(key: str, operations: Sequence[Operation], of: Model = REGISTER) -> Finding:
-    """A finding with a small part of the record that shows the violation."""
+    """Builds a finding from a small part of the record that demonstrates the violation."""
     part = shrink(Part(operations), of)
     shown = [o for o in part.operations if part.shows(o)]
     last = max((o for o in shown if o.end_ns <= part.until), key=lambda o: o.end_ns)
@@ -232,7 +240,7 @@ def _wrote_what_is_read(write: Operation, shown: Iterable[Operation]) -> bool:
 
 
 def shrink(part: Part, of: Model = REGISTER) -> Part:
-    """A small part of a violation that is still one. Uses a limited number of searches."""
+    """Reduces a violation to a smaller part that still fails, within `SHRINK_STEPS_MAX` steps."""
     budget = Budget(SHRINK_STEPS_MAX)
 
     def fails(tried: Part) -> bool:
@@ -254,9 +262,10 @@ def shrink(part: Part, of: Model = REGISTER) -> Part:
 
 
 def _first(count: int, holds: Callable[[int], bool]) -> int | None:
-    """The first index at which `holds`, given that it holds for all later ones too. None: it never does.
+    """Returns the first index for which `holds` is true, or None if there is none.
 
-    The steps double, then halve: this finds low indexes first, where a check is cheap.
+    `holds` must also be true for all later indexes. The search is exponential and then binary, so it tries
+    low indexes first, where a check is cheap.
     """
     low, high = 0, 0
     while high < count and not holds(high):

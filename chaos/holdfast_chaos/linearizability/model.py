@@ -1,6 +1,6 @@
 """The sequential model of a register: what a key does when operations come one after the other.
 
-A state holds the facts about the key: its value, the revision of that value, a lower bound for later
+A state is what is known about the key: its value, the revision of that value, a lower bound for later
 revisions, and whether it can disappear by itself because it has a time to live. The server's revisions are an
 additional constraint: each write of a key gets a greater revision than all before it, so the model rejects an
 order in which they decrease.
@@ -34,13 +34,13 @@ INT64_MAX: Final = 2**63 - 1
 
 
 class State(NamedTuple):
-    """The facts about a key.
+    """The modelled state of a key.
 
     Attributes:
-        value: None: the key does not exist.
-        revision: of the value; 0: the key does not exist; UNKNOWN.
-        floor: the next write has a greater revision than this.
-        perishable: the key may disappear without an operation.
+        value: The value, or None if the key does not exist.
+        revision: The revision of the value, which may be `UNKNOWN`, or 0 if the key does not exist.
+        floor: A revision that the next write must exceed.
+        perishable: Whether the key may disappear without an operation.
     """
 
     value: str | None = None
@@ -50,19 +50,20 @@ class State(NamedTuple):
 
 
 class ModelOp(NamedTuple):
-    """An operation on a key with its answer, in the form that the model needs.
+    """An operation on a key and its response, in the form that the model needs.
 
     Attributes:
-        f: get, put, delete, increment, touch; or "refusal": a write whose condition did not hold, which shows
-            the key's revision like a read.
-        value: get: what was read; put: what is written; increment: the sum.
-        revision: in the answer; None: unknown.
-        expect: the condition: the key's revision, ABSENT or PRESENT.
-        is_known: whether the answer is known.
-        ttl_ms: the time to live; 0: none.
-        deleted: delete: whether the key existed, if known.
-        by, initial: of an increment.
-        previous: put, delete: the previous value, if it was requested and returned; otherwise ANY_VALUE.
+        f: One of get, put, delete, increment, touch and "refusal". A refusal is a write whose condition did
+            not hold, which reveals the key's revision as a read does.
+        value: The value that a get read, the value that a put writes, or the sum after an increment.
+        revision: The revision in the response, or None if it is unknown.
+        expect: The condition of a write: the key's revision, `ABSENT` or `PRESENT`.
+        is_known: Whether the response is known.
+        ttl_ms: The time to live, or 0 for none.
+        deleted: Whether a delete is known to have found the key.
+        by, initial: The amount of an increment, and its starting value for an absent key.
+        previous: The previous value that a put or delete returned, or `ANY_VALUE` if it was not requested or
+            not returned.
     """
 
     f: str
@@ -78,20 +79,21 @@ class ModelOp(NamedTuple):
 
 
 INITIAL: Final = (State(),)
-"""A key that was never written."""
+"""The only possible state of a key that was never written."""
 
 
 def any_state(*, perishable: bool) -> tuple[State, ...]:
-    """Every state that a key may be in, for a part of a record that does not start at the beginning."""
+    """Returns every state that a key may be in when a check starts in the middle of a record."""
     return (State(), State(ANY_VALUE, UNKNOWN, 0, perishable))
 
 
 def model_op(operation: Operation, *, is_known: bool = True) -> ModelOp | None:
-    """Converts an operation for the model. None: it shows nothing and changes nothing.
+    """Converts an operation for the model, or returns None if it reveals and changes nothing.
 
     Args:
-        operation: on one key.
-        is_known: whether its answer counts; False if it came after the part that is checked.
+        operation: An operation on one key.
+        is_known: Whether to use the response. It is False if the response came after the window being
+            checked.
     """
     reply = operation.reply if is_known else None
     if reply is None or reply.type is Type.INFO:
@@ -129,7 +131,7 @@ def _without_answer(operation: Operation) -> ModelOp:
 
 
 def _summand(argument: Any) -> tuple[int, int]:
-    """The argument of an increment: the amount, or [amount, initial value of an absent key]."""
+    """Returns the amount of an increment and the initial value for an absent key."""
     if isinstance(argument, int):
         return argument, 0
     by, initial = argument
@@ -137,10 +139,9 @@ def _summand(argument: Any) -> tuple[int, int]:
 
 
 def order_of(op: ModelOp) -> int | None:
-    """Sorts operations by the key's revisions: these numbers never decrease in a valid order. None: any
-    place.
+    """Returns a rank based on the operation's revision, or None if it may go anywhere.
 
-    A write comes before the reads of its revision.
+    Ranks never decrease in a valid order. A write ranks before the reads of its revision.
     """
     if not op.revision or not op.is_known or op.f == "touch":
         return None
@@ -148,7 +149,7 @@ def order_of(op: ModelOp) -> int | None:
 
 
 def step(state: State, op: ModelOp) -> tuple[State, ...]:
-    """Every possible next state; none: the answer is impossible in this state."""
+    """Returns every possible next state, or no states if the response is impossible here."""
     after = _STEPS[op.f](state, op)
     if not state.perishable or state.value is None:
         return after
@@ -157,7 +158,7 @@ def step(state: State, op: ModelOp) -> tuple[State, ...]:
 
 
 def _holding(state: State, revision: int) -> State | None:
-    """The state, given that the key exists at this revision. None: it does not."""
+    """Narrows the state to one where the key exists at `revision`, or returns None if it cannot."""
     if state.value is None or revision < 1:
         return None
     if state.revision == revision:
@@ -168,7 +169,7 @@ def _holding(state: State, revision: int) -> State | None:
 
 
 def meeting(state: State, expect: int | str | None) -> State | None:
-    """The state, given that the condition holds. None: it does not."""
+    """Narrows the state to one where the condition holds, or returns None if it cannot hold."""
     if expect is None:
         return state
     if expect == PRESENT:
@@ -180,7 +181,10 @@ def meeting(state: State, expect: int | str | None) -> State | None:
 
 
 def _written(state: State, value: str | None, revision: int | None, *, perishable: bool) -> State | None:
-    """The state after a write with this revision (None: unknown). None: the key's revision would decrease."""
+    """Returns the state after a write, or None if the key's revision would not increase.
+
+    `revision` is None if the revision of the write is unknown.
+    """
     if revision is None:
         at = state.floor + 1
         return State(value, UNKNOWN if value is not None else 0, at, perishable)
@@ -241,7 +245,7 @@ def _increment(state: State, op: ModelOp) -> tuple[State, ...]:
 
 
 def _touch(state: State, op: ModelOp) -> tuple[State, ...]:
-    """A touch gets a revision, but the key keeps the revision of its value."""
+    """Applies a touch, which gets its own revision but leaves the value's revision unchanged."""
     if op.is_known and op.revision == 0:
         return (state,) if state.value is None else ()
     if state.value is None:
@@ -256,7 +260,7 @@ def _touch(state: State, op: ModelOp) -> tuple[State, ...]:
 
 
 def _refusal(state: State, op: ModelOp) -> tuple[State, ...]:
-    """A condition did not hold: the key has `revision`, which the condition does not accept."""
+    """Applies a failed condition, which shows that the key had a revision that did not meet it."""
     assert op.revision is not None
     if op.revision == 0:
         held = state if state.value is None and op.expect not in (ABSENT, 0) else None

@@ -24,7 +24,10 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 STEPS_MAX: Final = 2_000_000
-"""Model steps of one search: about ten seconds, and up to some hundred MB for the cache."""
+"""The default number of model steps for one search.
+
+They take about ten seconds, and up to a few hundred MB for the cache.
+"""
 
 _LOOK_EVERY: Final = 1024
 """Steps between two checks of the time limit."""
@@ -34,10 +37,10 @@ class Call(NamedTuple):
     """One operation in a search.
 
     Attributes:
-        start, end: closed interval; an optional call has no end.
-        required: whether it certainly took effect.
-        order: its number by revision; None: any place.
-        op: the input of the model.
+        start, end: The closed interval in which the call takes effect. An optional call never ends.
+        required: Whether the call is known to have taken effect.
+        order: The call's rank by revision, or None if it may go anywhere.
+        op: The input for the model.
     """
 
     start: int
@@ -48,15 +51,13 @@ class Call(NamedTuple):
 
 
 class SearchResult(Enum):
-    """The result of a search."""
-
     LINEARIZABLE = "linearizable"
     VIOLATION = "violation"
     OUT_OF_BUDGET = "out of budget"
 
 
 Step = Callable[[Any, Any], tuple[Any, ...]]
-"""(state, op) -> every possible next state."""
+"""A function that maps a state and an operation to every possible next state."""
 
 
 class Budget:
@@ -69,7 +70,7 @@ class Budget:
         self._is_over = is_over
 
     def spend(self) -> bool:
-        """Uses one step; False: none is left."""
+        """Uses up one step, or returns False if none is left."""
         if self.steps <= 0:
             return False
         self.steps -= 1
@@ -119,7 +120,7 @@ class _Search:
         self._orders = _Orders(calls)
         self._due = sum(call.required for call in calls)
         ends = [(call.start, 0, i) for i, call in enumerate(calls)]
-        # At the same time a start comes before an end, because intervals are closed.
+        # When times are equal, a start sorts before an end, because intervals are closed.
         ends += [(call.end, 1, i) for i, call in enumerate(calls) if call.required]
         ends.sort()
         self._count = len(calls)
@@ -162,7 +163,10 @@ class _Search:
         return SearchResult.VIOLATION
 
     def _choices(self, state: Hashable) -> list[tuple[int, Hashable]]:
-        """The calls that may be picked next, with the state after them; the last one is tried first."""
+        """Returns the calls that may be picked next, each with its resulting state.
+
+        The last one is tried first.
+        """
         required: list[tuple[int, Hashable]] = []
         optional: list[tuple[int, Hashable]] = []
         alike: set[Any] = set()
@@ -216,13 +220,13 @@ class _Search:
 
 
 def search(calls: Sequence[Call], step: Step, initial: Sequence[Hashable], budget: Budget) -> SearchResult:
-    """Whether an order of the calls explains every answer.
+    """Searches for an order of the calls that explains every response.
 
     Args:
-        calls: on one object.
-        step: the model.
-        initial: every possible initial state.
-        budget: the steps used are subtracted from it.
+        calls: The calls on one object.
+        step: The model's transition function.
+        initial: Every possible initial state.
+        budget: The budget from which the search subtracts its steps.
     """
     if not budget.steps:
         return SearchResult.OUT_OF_BUDGET

@@ -24,17 +24,20 @@ from holdfast_chaos.linearizability.model import ABSENT, PRESENT, ModelOp, State
 
 
 class UnitState(NamedTuple):
-    """keys: those used so far, sorted; floor: the next transaction has a greater revision."""
+    """The modelled state of a unit.
+
+    `keys` holds the sorted keys used so far, and `floor` is a revision that the next transaction must exceed.
+    """
 
     keys: tuple[tuple[str, State], ...] = ()
     floor: int = 0
 
     def of(self, key: str) -> State:
-        """The register of a key."""
+        """Returns the register state of a key."""
         return next((state for name, state in self.keys if name == key), State())
 
     def with_key(self, key: str, state: State) -> UnitState:
-        """The state with the register of a key replaced."""
+        """Returns a copy of the state in which one key's register is replaced."""
         others = [(name, known) for name, known in self.keys if name != key]
         return self._replace(keys=tuple(sorted([*others, (key, state)])))
 
@@ -43,11 +46,11 @@ class UnitOp(NamedTuple):
     """A transaction or a scan, in the form that the model needs.
 
     Attributes:
-        compares: (key, condition).
-        then, otherwise: (key, operation on it).
-        succeeded: None: unknown.
-        revision: of the transaction; None: unknown; 0: it changed nothing.
-        is_scan: `then` holds what was read, and no other key exists.
+        compares: The (key, condition) pairs that choose the branch.
+        then, otherwise: The (key, operation) pairs of each branch.
+        succeeded: Whether all compares held, or None if that is unknown.
+        revision: The transaction's revision, None if it is unknown, or 0 if nothing changed.
+        is_scan: Whether this is a scan, in which case `then` holds what was read and no other key exists.
     """
 
     compares: tuple[tuple[str, int | str], ...]
@@ -62,7 +65,7 @@ INITIAL: Final = (UnitState(),)
 
 
 def model_op(operation: Operation, *, is_known: bool = True) -> UnitOp | None:
-    """Converts an operation for the model. None: it shows nothing and changes nothing."""
+    """Converts an operation for the model, or returns None if it reveals and changes nothing."""
     reply = operation.reply if is_known else None
     known = reply is not None and reply.type is Type.OK and reply.error is None
     if operation.f == "scan":
@@ -117,12 +120,12 @@ def _step(f: str, given: Any, result: Sequence[Any] | None, revision: int | None
 
 
 def order_of(op: UnitOp) -> int | None:
-    """Transactions that changed something are ordered by their revisions."""
+    """Returns a transaction's revision as its rank, or None if it made no known change."""
     return op.revision or None
 
 
 def step(state: UnitState, op: UnitOp) -> tuple[UnitState, ...]:
-    """Every possible next state; none: the answer is impossible in this state."""
+    """Returns every possible next state, or no states if the response is impossible here."""
     if op.is_scan:
         named = {key for key, _ in op.then}
         others = ((key, ModelOp("get", None)) for key, _ in state.keys if key not in named)
@@ -139,7 +142,7 @@ def step(state: UnitState, op: UnitOp) -> tuple[UnitState, ...]:
 
 
 def _holding(states: Iterable[UnitState], compares: Iterable[tuple[str, int | str]]) -> tuple[UnitState, ...]:
-    """The states in which every compare holds."""
+    """Returns the states in which every compare holds."""
     found = tuple(states)
     for key, wanted in compares:
         met = ((state, model.meeting(state.of(key), wanted)) for state in found)
@@ -148,7 +151,7 @@ def _holding(states: Iterable[UnitState], compares: Iterable[tuple[str, int | st
 
 
 def _failing(state: UnitState, key: str, wanted: int | str) -> tuple[UnitState, ...]:
-    """The state, if the compare can fail in it."""
+    """Returns a tuple with the state if the compare can fail in it, or else an empty tuple."""
     register = state.of(key)
     if isinstance(wanted, int):
         fails = register.value is None or register.revision != wanted
@@ -160,7 +163,7 @@ def _failing(state: UnitState, key: str, wanted: int | str) -> tuple[UnitState, 
 def _done(
     states: Iterable[UnitState], steps: Iterable[tuple[str, ModelOp]], revision: int | None
 ) -> tuple[UnitState, ...]:
-    """The states after these steps, which all have one revision."""
+    """Returns the possible states after applying steps that all share one revision."""
     found = tuple(states)
     changed: set[str] = set()
     for key, op in steps:

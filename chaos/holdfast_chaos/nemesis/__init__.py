@@ -1,4 +1,4 @@
-"""Nemeses: they inject faults into the cluster, prove that each had an effect, and heal it.
+"""The nemeses, which each inject a fault, prove that it had an effect, and heal it.
 
 fault_runner.py       executes the schedule, fault by fault
 fault_context.py      what one fault may use: the cluster, its random choices, its time, its proofs

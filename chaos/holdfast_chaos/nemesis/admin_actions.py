@@ -20,15 +20,18 @@ DRAIN_WITHIN_S: Final = 60.0
 TAKEN_BACK: Final = 0.2
 """The share of plans that are cancelled after their start."""
 TAKEN_BACK_S: Final = (0.0, 0.0, 0.1, 2.0)
-"""Maximum delays before that: none, which on a slow machine is early enough for a split or merge; within a
-move; and within a plan that is held up."""
+"""The choices for the maximum delay before a plan is cancelled.
+
+Cancelling immediately is early enough for a split or merge on a slow machine. The longer delays hit a move in
+progress, and a plan that is held up.
+"""
 
 
 class Move(NamedTuple):
     """A plan that moves a replica of a group to another node.
 
-    goes_on_as: the group that replaces it; target: the ids of its nodes, beginning with the one that gets the
-    replica.
+    `goes_on_as` is the group that replaces the old one. `target` holds the ids of its nodes, beginning with
+    the node that receives the replica.
     """
 
     plan: int
@@ -38,7 +41,7 @@ class Move(NamedTuple):
 
 
 async def transfer_leader(fault: FaultContext) -> None:
-    """Transfers the leadership of random groups, again and again."""
+    """Repeatedly transfers the leadership of random groups."""
     while fault.should_continue:
         leaders = await fault.cluster.admin.leaders()
         group, leading = fault.rng.choice(sorted(leaders.items())) if leaders else (0, 0)
@@ -49,9 +52,10 @@ async def transfer_leader(fault: FaultContext) -> None:
 
 
 async def transfer_leadership(fault: FaultContext, group: int, leading: int, to_node: int = 0) -> int:
-    """Asks a leader to transfer its leadership (to_node: 0: to any node); returns the id of the new leader.
+    """Asks a leader to transfer its leadership, and returns the id of the new leader.
 
-    0: no transfer, because the node no longer led, or because the new leader had not caught up.
+    A `to_node` of 0 allows any node. Returns 0 if there was no transfer, because the node was no longer the
+    leader or the target had not caught up.
     """
     number = fault.cluster.number_of(leading)
     if number:
@@ -71,7 +75,7 @@ async def take_back(fault: FaultContext) -> None:
 
 
 async def move_placement(fault: FaultContext) -> None:
-    """Moves the group that holds the cluster's metadata to a free node, again and again."""
+    """Repeatedly moves the group that holds the cluster's metadata to a free node."""
 
     async def propose() -> tuple[str, int]:
         return _as_proposal(await move(fault, await fault.cluster.admin.placement_group()))
@@ -86,7 +90,11 @@ async def _again(
     share: float = TAKEN_BACK,
     proof: str = "done",
 ) -> None:
-    """Starts plan after plan. share: of plans to cancel; proof: the final phase that counts as a proof."""
+    """Starts one plan after another until the fault ends.
+
+    `share` is the fraction of plans to cancel, and `proof` is the final phase that proves that the fault had
+    an effect.
+    """
     admin = fault.cluster.admin
     while fault.should_continue:
         try:

@@ -8,7 +8,7 @@ from holdfast_chaos.nemesis.fault_context import FaultContext
 
 
 async def client_crash(fault: FaultContext) -> None:
-    """A third of the clients crash and are replaced."""
+    """Crashes a third of the clients and replaces them."""
     count = max(1, len(fault.clients) // 3)
     chosen = fault.rng.sample(fault.clients, min(count, len(fault.clients)))
     interrupted = await asyncio.gather(*(client.crash() for client in chosen))

@@ -14,16 +14,19 @@ from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
 KEY: Final = "~ballast"
-"""Sorts after every other key, so it is in the last shard."""
+"""The key for the filler data. It sorts after every other key, so it is in the last shard."""
 PIECE_BYTES: Final = 256 << 10
 PIECES: Final = 8
 PAUSE_S: Final = 0.05
 WRITES_MAX: Final = 40
-"""Each writes some MiB; the WAL of a node in the harness holds 32."""
+"""The maximum number of calls to `write`.
+
+Each writes a few MiB, and a node's WAL holds 32 MiB in the harness.
+"""
 
 
 async def write(cluster: Cluster) -> None:
-    """Writes a few MiB. Failures are ignored."""
+    """Writes a few MiB of filler data, ignoring failures."""
     try:
         async with holdfast.connect(cluster.endpoints, timeout_s=2.0) as client:
             for _ in range(PIECES):
@@ -33,7 +36,7 @@ async def write(cluster: Cluster) -> None:
 
 
 async def pick_ballast_node(fault: FaultContext) -> int:
-    """A healthy node with a replica of the shard that `write` uses."""
+    """Picks a healthy node, preferably one with a replica of the shard that `write` uses."""
     last = (await fault.cluster.admin.shards())[-1]
     bearers = {fault.cluster.number_of(replica.node) for replica in last.replicas}
     return fault.rng.choice(sorted(bearers.intersection(fault.healthy())) or fault.healthy())
@@ -60,6 +63,6 @@ async def compaction(fault: FaultContext) -> None:
 
 
 async def _snapshot_indexes(fault: FaultContext) -> dict[tuple[int, int], int]:
-    """The index of each shard replica's snapshot, by node and group."""
+    """Returns the snapshot index of each shard replica, keyed by node and group."""
     replicas = await fault.cluster.admin.all_replicas()
     return {(r.node, r.group): r.snapshot_index for r in replicas if not r.is_placement}

@@ -13,7 +13,7 @@ SLOW_BYTES_PER_S: Final = 256 << 10
 
 
 async def delay(fault: FaultContext) -> None:
-    """Delays traffic between nodes by tens of ms, sometimes also of clients or with low bandwidth."""
+    """Delays peer traffic by tens of ms, and sometimes also delays clients or limits bandwidth."""
     links = fault.cluster.links
     parties = list(fault.cluster.numbers) + ([CLIENTS] if fault.rng.random() < 0.3 else [])
     shaped = [links(a, b) for a in parties for b in parties if a != b]
@@ -33,7 +33,7 @@ async def delay(fault: FaultContext) -> None:
 
 
 async def reset(fault: FaultContext) -> None:
-    """Resets the connections to one node after another, also those of clients."""
+    """Repeatedly resets all connections to a random node, including those from clients."""
     while fault.should_continue:
         for number in fault.pick_healthy(1):
             count = fault.cluster.proxies[number].reset()

@@ -28,7 +28,7 @@ POLL_S: Final = 0.05
 START_WITHIN_S: Final = 20.0
 MOVE_WITHIN_S: Final = 30.0
 BALLAST_MAX: Final = 30
-"""Rounds of writes until a snapshot must exist."""
+"""The maximum number of write rounds used to make a node take a snapshot."""
 REFUSED: Final = 1
 """Exit status of a node that refuses to start."""
 FLIPS: Final = 3
@@ -41,12 +41,12 @@ _WORDS: Final = {
 
 
 def wal_files(node: NodeProcess) -> list[Path]:
-    """The segments of the WAL, oldest first."""
+    """Returns the segment files of a node's WAL, oldest first."""
     return _files(node, "wal")
 
 
 def snapshot_files(node: NodeProcess) -> list[Path]:
-    """The files of all snapshots."""
+    """Returns the files of all of a node's snapshots."""
     return _files(node, "snapshots")
 
 
@@ -56,12 +56,12 @@ def _files(node: NodeProcess, folder: str) -> list[Path]:
 
 
 def used_bytes(path: Path) -> int:
-    """The length without the zeros at the end of a preallocated file."""
+    """Returns the length of a preallocated file without its trailing zeros."""
     return len(path.read_bytes().rstrip(b"\0"))
 
 
 def flip_bits(path: Path, rng: random.Random, count: int = FLIPS) -> list[int]:
-    """Flips one bit in each of some used bytes; returns their positions."""
+    """Flips one bit in each of `count` random used bytes of a file, and returns their offsets."""
     data = bytearray(path.read_bytes())
     used = len(bytes(data).rstrip(b"\0"))
     places = sorted(rng.sample(range(used), min(count, used)))
@@ -72,8 +72,7 @@ def flip_bits(path: Path, rng: random.Random, count: int = FLIPS) -> list[int]:
 
 
 def tear_tail(path: Path, rng: random.Random) -> int:
-    """Overwrites the end of the last WAL segment with zeros, from a random byte on; returns the number of
-    bytes lost.
+    """Zeroes the end of a WAL segment from a random offset, and returns the number of bytes lost.
 
     The lost part may have been synced. Then the node must refuse to start, since it has confirmed that data.
     """
@@ -105,12 +104,12 @@ async def torn_tail(fault: FaultContext) -> None:
 
 
 def victim(fault: FaultContext) -> NodeProcess:
-    """A node whose disk may be damaged."""
+    """Picks a random healthy node whose disk will be damaged."""
     return fault.cluster.nodes[fault.pick_healthy(1)[0]]
 
 
 async def wiped_disk(fault: FaultContext) -> None:
-    """Removes one node's disk; it comes back as a new node."""
+    """Wipes one node's disk, and has it rejoin as a new node."""
     node = victim(fault)
     node.kill()
     fault.prove(f"node {node.number} lost {sum(p.stat().st_size for p in wal_files(node))} bytes of WAL")
@@ -132,7 +131,7 @@ async def _damage_and_restart(fault: FaultContext, what: str, node: NodeProcess 
 
 
 async def _indices(cluster: Cluster, node: NodeProcess) -> dict[int, int]:
-    """The applied index of each replica on a node, by group."""
+    """Returns the applied index of each replica on a node, by group."""
     return {replica.group: replica.applied_index for replica in await cluster.admin.replicas(node.number)}
 
 
@@ -146,7 +145,7 @@ def _damage(node: NodeProcess, what: str, rng: random.Random) -> str:
 
 
 async def _wait_for_outcome(cluster: Cluster, node: NodeProcess, indexes_before: dict[int, int]) -> str:
-    """Waits until the node `refused` to start, `repaired` its data, or `lost` a part of it."""
+    """Waits for a damaged node's restart, and returns "refused", "repaired" or "lost"."""
     loop = asyncio.get_running_loop()
     end = loop.time() + START_WITHIN_S
     while loop.time() < end:
@@ -166,7 +165,7 @@ async def _wait_for_outcome(cluster: Cluster, node: NodeProcess, indexes_before:
 def _is_ready(node: NodeProcess) -> bool:
     try:
         return node.is_ready()
-    except NodeEndedError:  # it refused just now
+    except NodeEndedError:  # the node has just refused to start
         return False
 
 

@@ -24,7 +24,10 @@ DISK_FAILED: Final = 74
 POLL_S: Final = 0.05
 ENDS_WITHIN_S: Final = 20.0
 FULL_WRITES_MAX: Final = 20
-"""Each writes some MiB; a WAL segment of a node in the harness has 8."""
+"""The maximum number of write rounds used to fill a WAL segment.
+
+Each writes a few MiB, and a segment holds 8 MiB in the harness.
+"""
 JUMPS_MS: Final = (-3_600_000.0, -5_000.0, 5_000.0, 60_000.0, 3_600_000.0)
 POINTS: Final = (
     "before write wal",
@@ -38,9 +41,12 @@ POINTS: Final = (
     "after rename snapshots",
     "after sync_dir snapshots",
 )
-"""The node passes those of the WAL all the time, and those of snapshots only when it takes one."""
+"""The failpoints to choose from.
+
+A node passes the WAL's failpoints constantly, and the others only when it takes a snapshot.
+"""
 WAL_AGAIN_S: Final = 0.3
-"""Within this time the WAL is certainly written."""
+"""A period within which a node is certain to write to its WAL."""
 
 
 async def _command(node: NodeProcess, do: str, **facts: Any) -> dict[str, Any]:
@@ -73,7 +79,7 @@ async def _fired_until_end(fault: FaultContext, node: NodeProcess, name: str, be
 
 
 async def slow_disk(fault: FaultContext) -> None:
-    """Every sync of one node's disk takes up to 0.3 s longer."""
+    """Slows every sync on one node's disk by up to 0.3 s."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
     before = await _fired(node, "slow")
     await _command(node, "slow", seconds=fault.rng.uniform(0.02, 0.3))
@@ -86,7 +92,7 @@ async def slow_disk(fault: FaultContext) -> None:
 
 
 async def slow_disks(fault: FaultContext) -> None:
-    """Every sync on all nodes takes longer, by a different time on each, so data stays unsynced for long."""
+    """Slows the syncs on all nodes, each by a different amount, so data stays unsynced for longer."""
     nodes = [fault.cluster.nodes[number] for number in fault.healthy()]
     before = [await _fired(node, "slow") for node in nodes]
     try:
@@ -107,7 +113,7 @@ async def slow_disks(fault: FaultContext) -> None:
 
 
 async def hung_disk(fault: FaultContext) -> None:
-    """No sync ends on the node that leads most groups."""
+    """Makes every sync hang on the node that leads the most shards."""
     node = fault.cluster.nodes[await fault.leader()]
     before = await _fired(node, "slow")
     await _command(node, "slow", seconds="inf")
@@ -121,13 +127,14 @@ async def hung_disk(fault: FaultContext) -> None:
 
 
 async def lost_directory(fault: FaultContext) -> None:
-    """The data directory of the node that leads most groups is gone, replaced by a copy, or read-only.
+    """Removes the leader's data directory, replaces it with a copy, or makes it read-only.
 
-    The node must report it, and end once the directory is back. It is restarted on the original.
+    The node must report the loss, and exit once the directory is back. It is then restarted on the original
+    directory.
     """
     node = fault.cluster.nodes[await fault.leader()]
     how = fault.rng.choice(("gone", "replaced", "read-only"))
-    if how == "read-only":  # as after a remount, which would need root
+    if how == "read-only":  # simulated, because a real remount would need root
         await _failing_call(fault, node, "write", errno.EROFS, "a read-only file system")
         return
     data, aside = node.spec.data, node.spec.data.with_name("data-aside")
@@ -146,20 +153,26 @@ async def lost_directory(fault: FaultContext) -> None:
 
 
 def _reports_loss(node: NodeProcess) -> bool:
-    """It ends immediately if the WAL needs a new file."""
+    """Returns whether the node reports its data directory as lost, or has already exited.
+
+    The node exits immediately if its WAL needs a new file.
+    """
     with suppress(OSError):
         return "the data directory is lost" in node.ask("/readyz")[1]
     return not node.is_running
 
 
 async def _command_if_running(node: NodeProcess, do: str, **facts: Any) -> None:
-    """Ignores a node that has ended: by another fault, or by this command before it could answer."""
+    """Sends a command to a node, and ignores the error if the node has exited.
+
+    Another fault may have killed it, or this command may have ended it before it could respond.
+    """
     with suppress(NoControlError):
         await _command(node, do, **facts)
 
 
 async def fsync_error(fault: FaultContext) -> None:
-    """The next sync of one node fails: it must end immediately. It is restarted at the end."""
+    """Fails the next sync of one node, which must exit immediately, and later restarts it."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
     await _failing_call(fault, node, "sync", errno.EIO, "a failed sync")
 
@@ -176,7 +189,7 @@ async def _failing_call(
 
 
 async def disk_full(fault: FaultContext) -> None:
-    """One node's disk is full, while enough data is written that it needs a new file."""
+    """Simulates a full disk on one node, and writes data until the node needs a new file."""
     node = fault.cluster.nodes[await compaction.pick_ballast_node(fault)]
     before, measured = await _fired(node, "full"), await _fired(node, "no space")
     await _command(node, "full", **{"is": True})
@@ -196,7 +209,7 @@ async def disk_full(fault: FaultContext) -> None:
 
 
 async def power_loss(fault: FaultContext) -> None:
-    """One node, a majority or all nodes lose power at one moment, half of the time with partial writes."""
+    """Cuts the power of one node, a majority or all nodes, half of the time with torn writes."""
     count = fault.rng.choice([1, fault.majority, len(fault.cluster.nodes)])
     nodes = [fault.cluster.nodes[number] for number in fault.pick_healthy(count)]
     torn = fault.rng.random() < 0.5
@@ -208,7 +221,7 @@ async def power_loss(fault: FaultContext) -> None:
 
 
 async def _off(node: NodeProcess, *, torn: bool) -> None:
-    """Repeats the command until the node has ended: it may not listen yet, or may be busy."""
+    """Sends `power_off` until the node exits, since it may be busy or not listening yet."""
     loop = asyncio.get_running_loop()
     end = loop.time() + ENDS_WITHIN_S
     while node.is_running and loop.time() < end:
@@ -217,7 +230,7 @@ async def _off(node: NodeProcess, *, torn: bool) -> None:
 
 
 async def failpoint(fault: FaultContext) -> None:
-    """A node crashes, or stalls for a moment, at a chosen step of a disk operation."""
+    """Crashes or briefly stalls a node at a random step of a disk operation."""
     node = fault.cluster.nodes[await compaction.pick_ballast_node(fault)]
     point = fault.rng.choice(POINTS)
     if fault.rng.random() < 0.25:
@@ -255,13 +268,13 @@ async def _stalled(fault: FaultContext, node: NodeProcess, point: str) -> None:
 
 
 async def clock_jump(fault: FaultContext) -> None:
-    """One node's wall clock jumps by seconds, a minute or an hour, either way, and back at the end."""
+    """Shifts one node's wall clock either way by seconds, a minute or an hour, then restores it."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
     await _clock(fault, node, jump_ms=fault.rng.choice(JUMPS_MS))
 
 
 async def clock_drift(fault: FaultContext) -> None:
-    """One node's wall clock runs up to 10 % too fast or too slow."""
+    """Makes one node's wall clock run up to 10% too fast or too slow."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
     await _clock(fault, node, drift=fault.rng.choice((-1, 1)) * fault.rng.uniform(0.01, 0.1))
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 from holdfast_chaos.cluster.cluster import Cluster
 
 UNPROVEN_S: Final = 30.0
-"""A fault without an effect may continue this much longer than planned, because its run would be void."""
+"""The extra time that a fault gets if it has had no effect yet, which would make the run void."""
 
 
 class ServedDamageError(Exception):
@@ -21,18 +21,18 @@ class CrashableClient(Protocol):
     """A client that can crash at any moment."""
 
     async def crash(self) -> bool:
-        """Ends the client and replaces it. True: an operation was in flight."""
+        """Crashes the client and replaces it. Returns True if an operation was in flight."""
         ...
 
 
 class FaultContext:
-    """One active fault.
+    """The resources and state of one active fault.
 
     Attributes:
-        cluster: the cluster under test.
-        rng: used only by this fault, so that a schedule can be repeated.
-        clients: of the workload.
-        proofs: texts that prove an effect.
+        cluster: The cluster under test.
+        rng: A generator that only this fault uses, so that a schedule can be repeated.
+        clients: The clients of the workload.
+        proofs: Descriptions of the effects that the fault has had.
     """
 
     def __init__(
@@ -44,7 +44,10 @@ class FaultContext:
         report: Callable[[str], None],
         note: Callable[[str, Any], object] = lambda _name, _value: None,
     ) -> None:
-        """seconds: planned duration; tell: receives each proof; note: writes a note for the checkers."""
+        """Starts the clock of a fault that is planned to last `seconds`.
+
+        `report` is called with each proof, and `note` writes a note for the checkers.
+        """
         self.cluster = cluster
         self.rng = rng
         self.clients = clients
@@ -60,28 +63,28 @@ class FaultContext:
 
     @property
     def remaining_s(self) -> float:
-        """Seconds until its planned end."""
+        """The seconds left until the fault's planned end."""
         return max(0.0, self._end - self._now())
 
     @property
     def should_continue(self) -> bool:
-        """Whether to continue: until the planned end, or UNPROVEN_S longer while there is no proof."""
+        """Whether the fault has time left, which includes `UNPROVEN_S` extra while it has no proof."""
         return self.remaining_s > 0 or (not self.proofs and self._now() < self._end + UNPROVEN_S)
 
     def _now(self) -> float:
         return asyncio.get_running_loop().time()
 
     async def wait_until_end(self) -> None:
-        """Waits until the planned end."""
+        """Sleeps until the fault's planned end."""
         await asyncio.sleep(self.remaining_s)
 
     def healthy(self) -> list[int]:
-        """The nodes that are running and not paused."""
+        """Returns the numbers of the nodes that are running and not paused."""
         nodes = self.cluster.nodes.values()
         return [node.number for node in nodes if node.is_running and not node.is_paused]
 
     def pick_healthy(self, count: int) -> list[int]:
-        """Up to `count` random healthy nodes."""
+        """Returns the numbers of up to `count` random healthy nodes."""
         healthy = self.healthy()
         return sorted(self.rng.sample(healthy, min(count, len(healthy))))
 
@@ -91,14 +94,17 @@ class FaultContext:
         return len(self.cluster.nodes) // 2 + 1
 
     async def leader(self) -> int:
-        """The node that leads most shards."""
+        """Returns the number of the node that leads the most shards."""
         return await self.cluster.most_leading()
 
     async def follower(self) -> int:
-        """A healthy node that does not lead most shards."""
+        """Picks a healthy node other than the one that leads the most shards, if there is one."""
         leader = await self.leader()
         return self.rng.choice([number for number in self.healthy() if number != leader] or [leader])
 
 
 Nemesis = Callable[[FaultContext], Awaitable[None]]
-"""Starts a fault, proves it, waits until its end, and heals it, also when it is cancelled."""
+"""A function that injects a fault, proves its effect, waits for its end, and heals it.
+
+It heals the fault even if it is cancelled.
+"""

@@ -25,7 +25,7 @@ from holdfast_chaos.plan.schedule import KINDS
 from holdfast_chaos.workloads.recorder import Recorder
 
 PROOFS_MAX: Final = 20
-"""Proofs noted per fault. A fault that repeats proves each repetition."""
+"""The maximum number of proofs recorded per fault. A repeating fault proves each repetition."""
 
 
 class FaultRunner:
@@ -39,7 +39,10 @@ class FaultRunner:
         nemeses: Mapping[str, Nemesis],
         rest_s: float = 0.0,
     ) -> None:
-        """nemeses: by name; rest_s: minimum time without a fault, after a fault that was alone."""
+        """Creates a runner that looks up each planned fault by name in `nemeses`.
+
+        `rest_s` is the minimum quiet time before a fault that overlaps no earlier one.
+        """
         self._cluster = cluster
         self._recorder = recorder
         self._clients = clients
@@ -98,7 +101,10 @@ class FaultRunner:
 
 
 def expected_end_s(plan: Sequence[Planned], rest_s: float) -> float:
-    """When `FaultRunner.run` ends if healing takes no time. The plan itself has no room for the rests."""
+    """Returns the time at which `FaultRunner.run` would end if healing were instant.
+
+    This can be later than the end of the plan, which does not include the rests between faults.
+    """
     now_s = 0.0
     ends_s: list[float] = []
     for number, fault in enumerate(plan):
@@ -112,7 +118,7 @@ def expected_end_s(plan: Sequence[Planned], rest_s: float) -> float:
 
 
 def _kind(problem: Exception) -> str:
-    """The kind of a failure, as `checkers/completion.py` names it."""
+    """Classifies an error as one of the kinds that `checkers/completion.py` knows."""
     if isinstance(problem, ServedDamageError):
         return "served"
     if isinstance(problem, LostPlanError):

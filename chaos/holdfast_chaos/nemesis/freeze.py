@@ -28,7 +28,10 @@ FREEZES_MAX: Final = 2
 AGAIN_S: Final = 0.03
 LAST_S: Final = 0.05
 LATER_S: Final = 0.15
-"""Half of the time it waits up to this long after an election, so that entries have been committed."""
+"""The maximum delay after an election.
+
+Half of the freezes are delayed, so that new entries have been committed by then.
+"""
 
 
 async def freeze(fault: FaultContext) -> None:
@@ -78,7 +81,7 @@ async def freeze(fault: FaultContext) -> None:
 async def _poll_node(
     admin: Admin, number: int, latest: dict[int, tuple[Replica, ...]], elected: asyncio.Event
 ) -> None:
-    """Keeps the latest report of a node. elected: set when the node became leader since the last freeze."""
+    """Stores a node's newest report in `latest`, and sets `elected` when it wins an election."""
     terms: dict[int, int] = {}
     async for replicas in poll_replicas(admin, number):
         latest[number] = replicas or latest.get(number, ())
@@ -90,7 +93,7 @@ async def _poll_node(
 
 
 def _claims(replicas: Iterable[Replica]) -> dict[str, dict[str, Any]]:
-    """The members, the term and the highest commit index of each group with a leader, by group."""
+    """Returns the members, term and highest commit index of each group that has a leader."""
     by_group: dict[int, list[Replica]] = {}
     for replica in replicas:
         by_group.setdefault(replica.group, []).append(replica)
@@ -107,10 +110,10 @@ def _claims(replicas: Iterable[Replica]) -> dict[str, dict[str, Any]]:
 
 
 def _copy_wals(nodes: Iterable[NodeProcess], folder: Path) -> None:
-    """Stops all running nodes, copies their WALs by node id, and resumes them. Nodes paused by another fault
-    stay so.
+    """Pauses all running nodes, copies their WALs into one folder per node id, and resumes them.
 
-    Raises shutil.Error or FileNotFoundError if a WAL changed during the copy.
+    Nodes that another fault has paused stay paused. Raises shutil.Error or FileNotFoundError if a WAL changed
+    during the copy.
     """
     stopped = [node for node in nodes if node.is_running and not node.is_paused]
     try:

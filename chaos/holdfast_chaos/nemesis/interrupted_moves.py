@@ -14,19 +14,25 @@ from holdfast_chaos.nemesis.fault_context import FaultContext
 from holdfast_chaos.nemesis.kills import kill_nodes, restarted_after
 
 MOMENTS: Final = (PREPARE, SEAL, RETIRE)
-"""The phases of a move in which the receiver may end: it copies the data; the old group is sealed; the new
-group serves, and the old one still exists."""
+"""The phases of a move in which the receiver may be killed.
+
+In PREPARE it copies the data, in SEAL the old group is sealed, and in RETIRE the new group serves while the
+old one still exists.
+"""
 MOMENT_WITHIN_S: Final = 15.0
 AFTER_S: Final = 0.05
 LATE_S: Final = (0.0, 0.3)
 DOWN_S: Final = (0.3, 2.0)
 ASKED_S: Final = 0.2
 ALONE_S: Final = (2.5, 5.0)
-"""A copy waits one second for each other node before it looks for the leader again."""
+"""The range of time for which the two nodes stay cut off.
+
+A copy waits one second for each other node before it looks for the leader again.
+"""
 
 
 async def kill_receiver(fault: FaultContext) -> None:
-    """Kills the node that a replica moves to, at any moment of the move, again and again.
+    """Repeatedly kills the node that a replica is moving to, at a random moment of the move.
 
     Its messages are delayed, so that it ends before it learns what the others already use. While it is down,
     the leaders of the old group transfer their leadership, because a sealed log also continues to change
@@ -74,7 +80,7 @@ def _hears_late(fault: FaultContext, number: int) -> Iterator[None]:
 
 
 async def _passed_round(fault: FaultContext, group: int, seconds: float) -> None:
-    """Transfers the leadership of a group again and again for some seconds."""
+    """Repeatedly transfers the leadership of a group for the given time."""
     end = asyncio.get_running_loop().time() + seconds
     while asyncio.get_running_loop().time() < end:
         leaders = await fault.cluster.admin.leaders()
@@ -83,9 +89,10 @@ async def _passed_round(fault: FaultContext, group: int, seconds: float) -> None
 
 
 async def isolate_sender(fault: FaultContext) -> None:
-    """Cuts off a shard's leader together with the node that the shard moves to, again and again.
+    """Repeatedly cuts off a shard's leader together with the node that the shard is moving to.
 
-    Writes that it accepts then are never committed, and it is the only node to copy from.
+    Writes that the leader accepts during the cut are never committed, yet it is the only node that the
+    receiver can copy from.
     """
     admin, links = fault.cluster.admin, fault.cluster.links
     while fault.should_continue:

@@ -1,4 +1,4 @@
-"""Processes that end: kill -9 of one node, the leader, a majority or all nodes; crash loops and restarts."""
+"""Faults that kill one node, the leader, a majority or all nodes, plus crash loops and restarts."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ def kill_nodes(fault: FaultContext, nodes: Iterable[NodeProcess]) -> None:
 
 
 async def kill_one(fault: FaultContext) -> None:
-    """Kills any node."""
+    """Kills a random node."""
     await kill_until_end(fault, fault.pick_healthy(1))
 
 
 async def kill_leader(fault: FaultContext) -> None:
-    """Kills the node that leads most groups."""
+    """Kills the node that leads the most shards."""
     await kill_until_end(fault, [await fault.leader()])
 
 
@@ -89,7 +89,7 @@ async def kill_isolated_leader(fault: FaultContext) -> None:
 
 
 async def kill_majority(fault: FaultContext) -> None:
-    """Kills just enough nodes that no group has a quorum."""
+    """Kills a majority of the nodes."""
     await kill_until_end(fault, fault.pick_healthy(fault.majority))
 
 
@@ -99,7 +99,7 @@ async def kill_all(fault: FaultContext) -> None:
 
 
 async def crash_loop(fault: FaultContext) -> None:
-    """Kills one node again and again, at any point of its start."""
+    """Repeatedly kills one node at a random point of its startup."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
     async with restarted_after([node]):
         while fault.remaining_s > 0:

@@ -34,7 +34,10 @@ async def late_votes(fault: FaultContext) -> None:
 
 
 async def _again(fault: FaultContext, attempt: Callable[[FaultContext], Awaitable[str]]) -> None:
-    """Repeats an attempt. It returns its proof, or an empty string if it did not get that far."""
+    """Repeats `attempt` until the fault ends.
+
+    Each attempt returns a proof, or an empty string if it did not get that far.
+    """
     while fault.should_continue:
         proof = await attempt(fault)
         if proof:
@@ -84,7 +87,7 @@ async def _late_vote(fault: FaultContext) -> str:
     leaders = [replica for replica in await cluster.admin.all_replicas() if replica.leads]
     if not leaders:
         return ""
-    quiet = [replica for replica in leaders if replica.is_placement]  # few writes: it mostly succeeds
+    quiet = [replica for replica in leaders if replica.is_placement]  # few writes, so likely to work
     leader = rng.choice(rng.choice([leaders, quiet or leaders]))
     others = [node for node in leader.members if node != leader.node and cluster.number_of(node)]
     if len(others) < 2:
@@ -119,6 +122,6 @@ async def _late_vote(fault: FaultContext) -> str:
 
 
 async def _term(fault: FaultContext, node: int, group: int) -> int:
-    """A replica's term; 0: unknown."""
+    """Returns the term of a group's replica on a node, or 0 if it is unknown."""
     replicas = await fault.cluster.admin.replicas(fault.cluster.number_of(node))
     return next((replica.term for replica in replicas if replica.group == group), 0)

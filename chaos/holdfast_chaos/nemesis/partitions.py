@@ -19,18 +19,22 @@ FLAP_S: Final = (0.1, 1.0)
 
 
 def isolated(node: int, nodes: Collection[int]) -> Pairs:
-    """Separates one node from the others."""
+    """Returns the links to cut to separate one node from the others."""
     return between({node}, set(nodes) - {node})
 
 
 def halves(nodes: Sequence[int], rng: random.Random) -> Pairs:
-    """Separates a minority from a majority."""
+    """Returns the links to cut to separate a random minority from the majority."""
     small = set(rng.sample(list(nodes), max(1, (len(nodes) - 1) // 2)))
     return between(small, set(nodes) - small)
 
 
 def ring(nodes: Sequence[int]) -> Pairs:
-    """Each node receives only from its predecessor (three nodes), or from its two neighbours (more nodes)."""
+    """Returns the links to cut to arrange the nodes in a ring.
+
+    With three nodes, each receives only from its predecessor. With more, each receives from its two
+    neighbours.
+    """
     count = len(nodes)
     heard: Pairs = set()
     for at, node in enumerate(nodes):
@@ -41,7 +45,7 @@ def ring(nodes: Sequence[int]) -> Pairs:
 
 
 def bridge(nodes: Sequence[int], rng: random.Random) -> Pairs:
-    """Two sides that are connected only through one node."""
+    """Returns the links to cut to leave two sides that are connected only through one node."""
     middle = rng.choice(list(nodes))
     others = [node for node in nodes if node != middle]
     rng.shuffle(others)
@@ -49,7 +53,7 @@ def bridge(nodes: Sequence[int], rng: random.Random) -> Pairs:
 
 
 def one_way(node: int, nodes: Collection[int], *, deaf: bool) -> Pairs:
-    """A node that receives nothing (deaf), or whose messages do not arrive."""
+    """Returns all links into a node if `deaf` is true, and otherwise all links out of it."""
     others = set(nodes) - {node}
     return {(other, node) for other in others} if deaf else {(node, other) for other in others}
 
@@ -106,7 +110,7 @@ async def isolate_briefly(fault: FaultContext) -> None:
 
 
 async def _wait_for_later_term(fault: FaultContext, number: int, led: Mapping[int, int]) -> None:
-    """Returns when a node leads one of these groups (group -> term) in a later term."""
+    """Waits until a node leads one of the groups in `led` in a later term than the one given."""
     async for replicas in poll_replicas(fault.cluster.admin, number):
         if any(r.is_leader and r.term > led.get(r.group, r.term) for r in replicas):
             return
@@ -118,17 +122,17 @@ async def partition_halves(fault: FaultContext) -> None:
 
 
 async def partition_ring(fault: FaultContext) -> None:
-    """Each node receives only from its neighbours."""
+    """Arranges the nodes in a ring, in which each receives only from its neighbours."""
     await cut(fault, ring(fault.pick_healthy(len(fault.cluster.numbers)) or fault.cluster.numbers))
 
 
 async def partition_bridge(fault: FaultContext) -> None:
-    """Two sides that are connected only through one node."""
+    """Splits the cluster into two sides that are connected only through one node."""
     await cut(fault, bridge(fault.cluster.numbers, fault.rng))
 
 
 async def partition_one_way(fault: FaultContext) -> None:
-    """The leader receives nothing, or its messages do not arrive."""
+    """Blocks either all incoming or all outgoing peer traffic of the leader."""
     node = await fault.leader()
     await cut(fault, one_way(node, fault.cluster.numbers, deaf=fault.rng.random() < 0.5))
 
@@ -139,7 +143,7 @@ async def partition_clients(fault: FaultContext) -> None:
 
 
 async def partition_flapping(fault: FaultContext) -> None:
-    """Cuts off the current leader and restores it, again and again."""
+    """Repeatedly cuts off the current leader and reconnects it."""
     links = fault.cluster.links
     while fault.remaining_s > 0:
         node, before = await fault.leader(), links.held

@@ -1,4 +1,4 @@
-"""Stopped processes: SIGSTOP of the leader, a follower, or all nodes but one. SIGCONT heals."""
+"""Faults that pause the leader, a follower, or all nodes but one with SIGSTOP and SIGCONT."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from holdfast_chaos.nemesis.fault_context import FaultContext
 
 
 async def pause_until_end(fault: FaultContext, numbers: Iterable[int]) -> None:
-    """Stops these nodes, and checks with the kernel that they stopped, since another fault may end them."""
+    """Pauses these nodes until the fault ends.
+
+    The proof is the kernel's process state, because another fault may have killed a node in the meantime.
+    """
     nodes = [fault.cluster.nodes[number] for number in numbers]
     try:
         for node in nodes:
@@ -24,18 +27,21 @@ async def pause_until_end(fault: FaultContext, numbers: Iterable[int]) -> None:
 
 
 async def _is_stopped(node: NodeProcess) -> bool:
-    """Whether the kernel has stopped the process; False: it has ended. Raises TimeoutError."""
+    """Waits until the kernel has stopped the process, or returns False if it has exited.
+
+    Raises TimeoutError if neither happens.
+    """
     await eventually(lambda: node.state() in ("T", "Z", ""), f"node {node.number} is stopped")
     return node.state() == "T"
 
 
 async def pause_leader(fault: FaultContext) -> None:
-    """Pauses the node that leads most groups (SIGSTOP)."""
+    """Pauses the node that leads the most shards (SIGSTOP)."""
     await pause_until_end(fault, [await fault.leader()])
 
 
 async def pause_follower(fault: FaultContext) -> None:
-    """Pauses a node that does not lead most groups (SIGSTOP)."""
+    """Pauses a node other than the one that leads the most shards (SIGSTOP)."""
     await pause_until_end(fault, [await fault.follower()])
 
 

@@ -82,11 +82,11 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
 NEEDS_HOSTS: Final = frozenset({"rotate-certificate", "replace-ca", "move-node"})
 NEEDS_A_RELEASE: Final = frozenset({"upgrade", "downgrade", "finalize"})
 MAINTENANCE: Final = NEEDS_HOSTS | NEEDS_A_RELEASE
-"""These run only if they are named, and never beside another fault."""
+"""The nemeses that run only if they are named explicitly, and never overlap another fault."""
 NEEDS_PROXIES: Final = frozenset(
     {"delay", "reset", "half-open", "late-orders", "late-votes", "kill-receiver", "isolate-sender"}
 )
-"""These hold, slow down or end single streams, which the firewall between hosts cannot do."""
+"""The nemeses that hold, delay or end single streams, which the hosts' firewall cannot do."""
 MOVES_SHARDS: Final = frozenset(
     {
         "upgrade",
@@ -104,17 +104,20 @@ MOVES_SHARDS: Final = frozenset(
         "bit-flip-snapshot",
     }
 )
-"""After these, a key may belong to another group."""
+"""The nemeses after which a key may belong to a different group."""
 REPLICAS: Final = 3
-"""Replicas of every shard."""
+"""The number of replicas of every shard."""
 NEEDS_A_SPARE: Final = frozenset({"drain", "take-back", "move-placement", "kill-receiver", "isolate-sender"})
-"""These need more nodes than a shard has replicas. `take-back` does too: splits are too quick to cancel."""
+"""The nemeses that need more nodes than a shard has replicas.
+
+`take-back` is one of them because splits are too quick to cancel.
+"""
 FILLS_HISTORY: Final = frozenset(
     {"compaction", "disk-full", "failpoint", "bit-flip-snapshot", "upgrade", "downgrade"}
 )
-"""These write so much that a shard's history may lack changes that watches are compared with."""
+"""The nemeses that write so much that a shard's history may drop changes needed to check watches."""
 NEEDS_UNSYNCED_DISK: Final = frozenset({"power-loss", "freeze"})
-"""These need disks that keep only synced data."""
+"""The nemeses that need disks that keep only synced data."""
 NEEDS_CONTROL: Final = NEEDS_UNSYNCED_DISK | frozenset(
     {
         "slow-disk",
@@ -128,10 +131,10 @@ NEEDS_CONTROL: Final = NEEDS_UNSYNCED_DISK | frozenset(
         "failpoint",
     }
 )
-"""These send commands to the node's disk or wall clock, so the nodes run as `holdfast_chaos.node`."""
+"""The nemeses that control a node's disk or wall clock, and therefore need `holdfast_chaos.node`."""
 
 
 def fitting(names: Iterable[str], nodes: int, *, on_hosts: bool = False) -> tuple[str, ...]:
-    """The nemeses that a cluster with this number of nodes supports."""
+    """Returns the nemeses in `names` that a cluster of this size and kind supports."""
     names = (name for name in names if not (on_hosts and name in NEEDS_PROXIES))
     return tuple(name for name in names if nodes > REPLICAS or name not in NEEDS_A_SPARE)

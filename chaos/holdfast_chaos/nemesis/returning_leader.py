@@ -1,7 +1,7 @@
-"""A leader that was paused leads again, and then hands its shards on.
+"""A fault in which a paused leader regains its leadership and then hands its shard over.
 
-It has applied the entries of its successor late, so its idea of the time may lag. Whoever continues after it
-must not make up for that at the cost of keys.
+The node has applied its successor's entries late, so its idea of the time may lag. The next leader must not
+make up for that lag by expiring keys early.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ATTEMPTS: Final = 5
 
 
 async def lead_again(fault: FaultContext) -> None:
-    """Stops the leader of the first shard, lets it lead again, then transfers or splits that shard."""
+    """Pauses the leader of the first shard, lets it lead again, then transfers or splits that shard."""
     admin = fault.cluster.admin
     group = (await admin.shards())[0].group
     node = (await admin.leaders()).get(group, 0)

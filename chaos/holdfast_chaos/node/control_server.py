@@ -6,8 +6,9 @@
     {"do": "point", "at": "after write wal", "stall_s": 0}   the process ends there, or stops for this time
     {"do": "power_off", "torn": true}              unsynced data is lost, and the process ends
     {"do": "lie"}                                  syncs report success but keep nothing
-    {"do": "clock", "jump_ms": 60000, "drift": 0.1}    changes the wall clock; {"do": "clock"} alone corrects
-    it {"do": "healed"}                               removes all faults
+    {"do": "clock", "jump_ms": 60000, "drift": 0.1}    changes the wall clock
+    {"do": "clock"}                                corrects the wall clock
+    {"do": "healed"}                               removes all faults
     {"do": "facts"}                                how often each fault took effect
 
 The socket is abstract and named by the node's port, so its name is never too long and leaves no file. A
@@ -29,18 +30,21 @@ from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
 
 
 class Control:
-    """Executes commands."""
+    """Applies the harness's commands to a node's disk and wall clock."""
 
     def __init__(
         self, disk: FaultyDisk, clock: SkewedTime, end: Callable[[], None] = lambda: os._exit(KILLED_STATUS)
     ) -> None:
-        """end: ends the process on a loss of power."""
+        """Creates a controller that calls `end` to exit the process after a simulated power loss."""
         self._disk = disk
         self._clock = clock
         self._end = end
 
     def execute(self, command: dict[str, Any]) -> dict[str, Any]:
-        """Executes a command; returns the answer. Raises KeyError or ValueError for an invalid one."""
+        """Executes a command and returns the response.
+
+        Raises KeyError or ValueError if the command is invalid.
+        """
         faults = self._disk.faults
         match command["do"]:
             case "slow":
@@ -90,7 +94,7 @@ class Control:
 
 
 class _Handler(socketserver.StreamRequestHandler):
-    """Serves one connection: a line, its answer, and so on."""
+    """Serves one connection, writing one line of response for each command."""
 
     server: _Server
 

@@ -27,11 +27,11 @@ MOMENTS: Final = ("before", "after")
 FOLDERS: Final = ("wal", "snapshots")
 HUNG_POLL_S: Final = 0.02
 KILLED_STATUS: Final = 137
-"""Exit status of a process that ended at a failpoint: that of a kill -9."""
+"""The exit status of a process that ended at a failpoint, which is the same as after kill -9."""
 
 
 class Failpoint(NamedTuple):
-    """Where the process ends or stops when it gets there next."""
+    """A step of a disk operation at which the process exits or stalls the next time it gets there."""
 
     moment: str
     operation: str
@@ -39,7 +39,7 @@ class Failpoint(NamedTuple):
 
     @classmethod
     def named(cls, text: str) -> Failpoint:
-        """Parses `before sync wal`. Raises ValueError."""
+        """Parses a failpoint such as "before sync wal". Raises ValueError if a word is unknown."""
         point = cls(*text.split())
         known = (MOMENTS, OPERATIONS, FOLDERS)
         if any(word not in words for word, words in zip(point, known, strict=True)):
@@ -49,15 +49,15 @@ class Failpoint(NamedTuple):
 
 @dataclass
 class DiskFaults:
-    """The faults that are active now.
+    """The disk faults that are currently active.
 
     Attributes:
-        slow_s: each sync takes this much longer. Infinite: none ends until this changes.
-        errors: operation -> errno with which its next call fails.
-        is_full: no file can be created.
-        point: the failpoint; None: none.
-        stall_s: the process stops there for this time; 0: it ends there.
-        fired: how often each fault took effect, by name.
+        slow_s: The extra time that each sync takes. If it is infinite, syncs hang until it changes.
+        errors: For each operation, the errno with which its next call fails.
+        is_full: Whether creating a file fails for lack of space.
+        point: The armed failpoint, if any.
+        stall_s: How long the process stalls at the failpoint, or 0 to make it exit there.
+        fired: How often each fault took effect, by name.
     """
 
     slow_s: float = 0.0
@@ -69,7 +69,7 @@ class DiskFaults:
 
 
 class FaultyDisk:
-    """A disk with faults, over another disk."""
+    """A wrapper that injects faults into another disk."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class FaultyDisk:
         end: Callable[[], None] = lambda: os._exit(KILLED_STATUS),
         rest: Callable[[float], object] | None = None,
     ) -> None:
-        """under: the real disk; end: ends the process; rest: blocks for some seconds."""
+        """Wraps the disk `under`, using `end` to exit the process and `rest` to sleep."""
         self.under = under
         self.faults = DiskFaults()
         self._end = end
@@ -210,7 +210,7 @@ class SkewedTime:
         self._since_ns = real()
 
     def __call__(self) -> int:
-        """Nanoseconds since 1970, with the error."""
+        """Returns the skewed Unix time in nanoseconds."""
         now = self._real()
         return int(now + self._off_ns(now))
 
@@ -225,11 +225,11 @@ class SkewedTime:
         self._since_ns = now
 
     def right(self) -> None:
-        """Corrects the clock, which is a jump too."""
+        """Resets the clock to the real time, which is itself a jump."""
         self._offset_ns = self._drift = 0.0
         self._since_ns = self._real()
 
     @property
     def offset_ms(self) -> float:
-        """The current error."""
+        """The current difference from the real time."""
         return self._off_ns(self._real()) / 1e6

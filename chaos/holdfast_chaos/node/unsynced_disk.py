@@ -32,10 +32,14 @@ SECTOR_BYTES = 512
 
 @dataclass
 class Fault:
-    """Lets the `after`-th next matching call fail (0: the next one), and `times` calls in total.
+    """A rule that makes matching disk calls fail.
 
-    operation: create, write, sync, sync_dir, rename or unlink. path: a part of the file's path.
-    torn: a failing write stores a random part of its bytes.
+    Attributes:
+        operation: One of create, write, sync, sync_dir, rename and unlink.
+        after: The number of matching calls that succeed before the first failure.
+        times: The total number of calls that fail.
+        path: A substring that the file's path must contain.
+        torn: Whether a failing write still stores a random prefix of its bytes.
     """
 
     operation: str
@@ -117,7 +121,7 @@ class UnsyncedDisk:
     def __init__(self, root: Path, *, seed: int = 0, space_bytes: int | None = None) -> None:
         self.root = root
         self.rng = random.Random(seed)
-        self.space_bytes = space_bytes  # room for new files; None: unlimited
+        self.space_bytes = space_bytes  # capacity for new files, or None if unlimited
         self.faults: list[Fault] = []
         self.syncs = 0
         self.off = False
@@ -197,7 +201,10 @@ class UnsyncedDisk:
     # ---- for tests -----------------------------------------------------------------------------------
 
     def power_off(self, *, torn: bool = False) -> None:
-        """Drops all unsynced data. torn: a random part of its sectors and names survives."""
+        """Simulates a power loss by dropping all unsynced data.
+
+        If `torn` is true, a random subset of the unsynced sectors and names survives.
+        """
         self.check()
         if torn:
             for inode in self._inodes.values():
@@ -217,7 +224,7 @@ class UnsyncedDisk:
             raise OSError(errno.EIO, "the power is off")
 
     def strike(self, operation: str, path: str) -> Fault | None:
-        """The fault that this call runs into, if any."""
+        """Counts a call against the pending faults, and returns the fault that it triggers, if any."""
         self.check()
         for fault in self.faults:
             if fault.operation == operation and fault.path in path:
@@ -300,7 +307,7 @@ class UnsyncedDisk:
 
 
 def _some_sectors(rng: random.Random, writes: Sequence[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
-    """The sectors that a disk may have written before the power failed: any set of whole sectors."""
+    """Picks a random set of whole sectors that reached the disk before the power failed."""
     sectors: list[tuple[int, bytes]] = []
     for offset, data in writes:
         cuts = range(offset - offset % SECTOR_BYTES, offset + len(data), SECTOR_BYTES)

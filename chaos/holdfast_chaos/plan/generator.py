@@ -18,7 +18,10 @@ from typing import Any, Final, NamedTuple
 from holdfast_chaos.plan.key_rotation import KeyRotation
 
 SEEN: Final = "seen"
-"""A condition: the revision that the client last saw of the key; 0: it was absent, or was never read."""
+"""A condition that stands for the revision of the key that the client last saw.
+
+That revision is 0 if the key was absent or never read.
+"""
 
 PROVEN: Final = "PROVEN"
 """A read that is BOUNDED so tightly that a follower must ask the leader, and is then served LINEARIZABLE."""
@@ -27,11 +30,12 @@ BOUNDS_MS: Final = (50, 200, 1000)
 
 
 class Request(NamedTuple):
-    """A request to send; fields as in `record.Event`.
+    """A request to send. Its fields have the same meaning as in `record.Event`.
 
     Attributes:
-        in_burst: send it without a pause after the previous one.
-        f: `token` is not an operation: the session takes over the token of `value["from"]`.
+        in_burst: Whether to send the request right after the previous one, without a pause.
+        f: The name of the operation. The special name `token` sends nothing, and makes the session adopt the
+            token of `value["from"]`.
     """
 
     f: str
@@ -46,7 +50,7 @@ class Request(NamedTuple):
     in_burst: bool = False
 
     def event_fields(self) -> dict[str, Any]:
-        """The fields of its invoke event that describe the request, except `f`."""
+        """Returns the fields that describe the request in its invoke event, except `f`."""
         return {name: value for name, value in self._asdict().items() if name not in ("f", "in_burst")}
 
 
@@ -54,8 +58,8 @@ class Generator:
     """Generates the requests of one run.
 
     Attributes:
-        clients: number of clients; they are numbered from 1.
-        at_once: operations that may be in flight in total.
+        clients: The number of clients, which are numbered from 1.
+        at_once: The total number of operations that may be in flight.
     """
 
     def __init__(self, rng: random.Random, clients: int, at_once: int) -> None:
@@ -67,30 +71,30 @@ class Generator:
         self.keys = KeyRotation(at_once // 3)
 
     def next(self, client: int, part: int) -> Request:
-        """The next request of a client in a part of the key space."""
+        """Returns a client's next request for one part of the key space."""
         raise NotImplementedError
 
     def ended_open(self, request: Request) -> None:
-        """Reports that the outcome of a write is unknown."""
+        """Records that the outcome of a write is unknown."""
         self.keys.ended_open(request.key)
 
     def final(self) -> Sequence[Request]:
-        """The reads after healing: every object, LINEARIZABLE."""
+        """Returns a LINEARIZABLE read of every object, to be sent after healing."""
         return [Request(self.final_f, key, level="LINEARIZABLE") for key in self.keys.made]
 
     final_f = "get"
 
     def value(self, client: int) -> str:
-        """A value that no other request writes."""
+        """Returns a value that no other request writes."""
         self._values += 1
         return f"{client}.{self._values}"
 
     def read(self, f: str, key: str) -> Request:
-        """A read at a random level."""
+        """Returns a read request at a random consistency level."""
         return self._read_at(self.pick(LEVELS), f, key)
 
     def current_read(self, key: str) -> Request:
-        """A get that is served LINEARIZABLE, by the leader or by a follower."""
+        """Returns a get that will be served at LINEARIZABLE, by either the leader or a follower."""
         return self._read_at(self.pick(LEVELS[:2]), "get", key)
 
     def _read_at(self, level: str, f: str, key: str) -> Request:
@@ -100,7 +104,7 @@ class Generator:
         return Request(f, key, level=level, bound_ms=bound)
 
     def pick(self, weights: Sequence[tuple[str, int]]) -> str:
-        """A random word, by weight."""
+        """Picks one of the words at random, in proportion to its weight."""
         at = self.rng.randrange(sum(weight for _, weight in weights))
         for word, weight in weights:
             at -= weight

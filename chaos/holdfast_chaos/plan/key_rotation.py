@@ -20,7 +20,7 @@ OPEN_MAX: Final = 8
 
 
 class KeyRotation:
-    """The keys in use."""
+    """The set of keys in use, each of which is replaced when it reaches its limits."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class KeyRotation:
         prefix: str = "k",
         suffix: str = "",
     ) -> None:
-        """active: approximate number of keys in use at a time; prefix, suffix: of their names."""
+        """Creates roughly `active` keys, whose names have the given prefix and suffix."""
         self._prefix, self._suffix = prefix, suffix
         self._operations_max = operations_max
         self._open_max = open_max
@@ -48,7 +48,7 @@ class KeyRotation:
         return key
 
     def take(self, rng: random.Random, part: int) -> str:
-        """A random key of a part, for the next operation."""
+        """Picks a random key in a part, and counts one operation against its limit."""
         at = part + PARTS * rng.randrange(len(self._in_use) // PARTS)
         key = self._in_use[at]
         self._asked[key] += 1
@@ -57,7 +57,7 @@ class KeyRotation:
         return key
 
     def ended_open(self, key: str) -> None:
-        """Reports that a write to the key has an unknown outcome."""
+        """Counts a write of unknown outcome, and retires the key if it has had too many."""
         if key in self._open:
             self._open[key] += 1
             if self._open[key] >= self._open_max:
@@ -69,7 +69,7 @@ class KeyRotation:
         self._in_use[at] = self._fresh(at % PARTS)
 
     def in_use(self, part: int) -> tuple[str, ...]:
-        """The keys of a part that are in use."""
+        """Returns the keys of a part that are currently in use."""
         return tuple(self._in_use[part::PARTS])
 
     @property

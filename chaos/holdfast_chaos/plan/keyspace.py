@@ -1,8 +1,8 @@
-"""The key space of a workload: it has several parts, and each part is a shard.
+"""Divides the key space of a workload into parts, each of which is a shard.
 
 An object is named by its part and its number, as in `k2.17`. Shards are split between parts, never inside an
-object. Each client works in all parts concurrently, with one hand in each. So a shard without a leader only
-blocks the hands in its own part.
+object. Each client works in all parts concurrently, with a separate task for each. A shard without a leader
+therefore blocks only the tasks of its own part.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 PARTS: Final = 3
 QUIET_PART: Final = 0
-"""Of the workload `ttl`: only `workloads/timed_users.py` writes there, and seldom."""
+"""The part of the `ttl` workload that gets only the rare writes of `workloads/timed_users.py`."""
 PREFIXES: Final[Mapping[str, str]] = {
     "register": "k",
     "session": "k",
@@ -33,10 +33,10 @@ assert PARTS < 10, "one digit, so that parts sort like their numbers"
 
 
 def named(prefix: str, part: int, number: int) -> str:
-    """The name of an object."""
+    """Returns the name of an object, such as `k2.17`."""
     return f"{prefix}{part}.{number}"
 
 
 def splits(workload: str) -> tuple[str, ...]:
-    """The keys at which a workload's key space is split into shards."""
+    """Returns the keys at which a workload's key space is split into shards."""
     return tuple(f"{PREFIXES[workload]}{part}" for part in range(1, PARTS))

@@ -72,11 +72,14 @@ KINDS: Final[dict[str, Kind]] = {
     )
 }
 WRONG_CLOCKS: Final = frozenset({"clock-jump", "clock-drift"})
-"""Each makes the wall clock of one node wrong. All other faults leave the clocks right."""
+"""The only faults that affect a wall clock. Each changes the clock of one node."""
 
 
 def in_order(rng: random.Random, nemeses: Sequence[Kind], times: Times) -> tuple[Planned, ...]:
-    """Exactly these faults, one after another, spread over the run. They make a short run longer."""
+    """Schedules exactly these faults one after another, spread evenly over the run.
+
+    If they do not fit, the run gets longer.
+    """
     found: list[Planned] = []
     at = times.lead
     for kind in nemeses:

@@ -25,7 +25,7 @@ SETTINGS: Final = ("interval", "brightness", "firmware", "zone")
 
 
 class Register(Generator):
-    """Registers: writes with every kind of condition, and reads at every level."""
+    """Generates register operations: writes with every kind of condition, and reads at every level."""
 
     _ACTS: Final = (
         ("get", 45),
@@ -50,7 +50,7 @@ class Register(Generator):
 
 
 class Append(Generator):
-    """Lists: append (by compare-and-set) and read."""
+    """Generates reads of lists, and appends that use compare-and-set."""
 
     final_f = "read"
 
@@ -66,7 +66,7 @@ class Append(Generator):
 
 
 class Counter(Generator):
-    """Counters: add and read."""
+    """Generates increments and reads of counters."""
 
     final_f = "read"
 
@@ -82,7 +82,7 @@ class Counter(Generator):
 
 
 class Set(Generator):
-    """Sets: add an element, read all."""
+    """Generates additions to sets, and reads of whole sets."""
 
     final_f = "read"
 
@@ -97,7 +97,7 @@ class Set(Generator):
 
 
 class Bank(Generator):
-    """Accounts in one shard: transfer money, read all balances."""
+    """Generates transfers between accounts in one shard, and reads of all balances."""
 
     final_f = "read"
 
@@ -115,7 +115,7 @@ class Bank(Generator):
 
 
 class Session(Generator):
-    """Sessions: own writes, and reads at SESSION; tokens are passed from one session to another."""
+    """Generates writes and mostly SESSION reads, and sometimes passes a token between sessions."""
 
     def next(self, client: int, part: int) -> Request:
         if self.clients > 1 and self.rng.random() < 0.02:
@@ -129,7 +129,7 @@ class Session(Generator):
 
 
 class Watching(Generator):
-    """Changes for watchers: puts, deletes, and transactions that change several keys in one step."""
+    """Generates changes for watchers: puts, deletes, and transactions on several keys."""
 
     def __init__(self, rng: random.Random, clients: int, at_once: int) -> None:
         super().__init__(rng, clients, at_once)
@@ -148,7 +148,7 @@ class Watching(Generator):
 
 
 class Ttl(Generator):
-    """Keys that are written once with a time to live, and then read and touched by all clients."""
+    """Generates keys that are written once with a TTL, then read and touched by all clients."""
 
     def __init__(self, rng: random.Random, clients: int, at_once: int) -> None:
         super().__init__(rng, clients, at_once)
@@ -166,7 +166,7 @@ class Ttl(Generator):
 
 
 class Txn(Generator):
-    """Units of three keys: transactions with compares, and scans."""
+    """Generates scans and conditional transactions on units of three keys."""
 
     final_f = "scan"
 
@@ -193,7 +193,10 @@ class Txn(Generator):
         )
 
     def _steps(self, names: Sequence[str], client: int) -> list[list[Any]]:
-        """Uses each key at most once, so that a revision of a key has one value."""
+        """Generates the steps of one transaction branch.
+
+        Each key is used at most once, so that a revision of a key has only one value.
+        """
         steps: list[list[Any]] = []
         for name in self.rng.sample(names, self.rng.randint(1, len(names))):
             f = self.pick((("put", 5), ("get", 3), ("delete", 1)))
@@ -202,7 +205,7 @@ class Txn(Generator):
 
 
 class Device(Generator):
-    """Settings of a fleet of devices: mostly reads, of few devices, in bursts over one device's settings."""
+    """Generates mostly reads of device settings, skewed towards a few devices and partly in bursts."""
 
     def __init__(self, rng: random.Random, clients: int, at_once: int) -> None:
         super().__init__(rng, clients, at_once)
@@ -233,7 +236,7 @@ class Device(Generator):
         return Request("put", key, self.value(client), expect=SEEN)
 
     def ended_open(self, request: Request) -> None:
-        """Does nothing: a fleet keeps its devices. Their revisions still allow a check."""
+        """Does nothing, because device keys are never retired. Their revisions keep them checkable."""
 
     def final(self) -> Sequence[Request]:
         return [Request("get", key, level="LINEARIZABLE") for key in self._used]
@@ -271,5 +274,5 @@ DESCRIPTIONS: Final = {
 
 
 def make_generator(workload: str, rng: random.Random, clients: int, at_once: int) -> Generator:
-    """The generator of a workload. Raises KeyError if there is no such workload."""
+    """Creates the generator for a workload. Raises KeyError if there is no such workload."""
     return GENERATORS[workload](rng, clients, at_once)

@@ -1,7 +1,7 @@
-"""Judges a recovery by the promises of docs/operations/recovery.md. Pure.
+"""Checks a recovery against the promises in docs/operations/recovery.md, without any I/O.
 
-Times are ms of the wall clock, as in a plan. A client notes the start of a call before it, and an answer
-after it, so a slow harness can miss a lost write but cannot invent one.
+Times are wall-clock milliseconds, as in a recovery plan. A client records the start time before a call and
+the end time after it, so a slow harness can miss a lost write but cannot invent one.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from holdfast_chaos.verdict import Verdict
 SERVES_WITHIN_S: Final = 60.0
 GAP_MS_MAX: Final = 2000
 WRITES_MIN: Final = 20
-"""Acknowledged before the failure. A run with fewer is void."""
+"""The number of writes that must be acknowledged before the failure, or the run is void."""
 SHOWN_MAX: Final = 3
-"""Findings of each rule in a result line."""
+"""The maximum number of findings per rule in a result line."""
 
 
 class Write(NamedTuple):
-    """The only write of a key. acked_ms: infinite if it was not acknowledged."""
+    """The only write to a key. `acked_ms` is infinite if the write was not acknowledged."""
 
     value: str
     began_ms: float
@@ -34,7 +34,10 @@ class Write(NamedTuple):
 
 
 class Miss(NamedTuple):
-    """A session read did not find the client's own write. warned_ms: of its last new session; 0: none."""
+    """A session read that did not find the client's own write.
+
+    `warned_ms` is the last time that the client was told of a new session, or 0 if it never was.
+    """
 
     client: str
     key: str
@@ -51,21 +54,21 @@ class Token(NamedTuple):
 
 @dataclass
 class Observed:
-    """What the operator and the clients saw.
+    """The observations of the operator and the clients during one recovery.
 
     Attributes:
-        killed_ms: the failure.
-        ranges: those of the plan that was shown and then applied, as `recover plan` prints them.
-        lagging: the survivor that was cut off or paused; 0: none.
-        serves_s: from the failure until every range had served a write and a read.
-        grants: in their order, each noted when the holder had it.
-        passes: fences that passed, each with the start of its call.
-        held: leases that their holders believe in at the end.
-        stored: the written keys that the cluster has at the end.
-        copies: by name, what a client has at the end, and what the cluster has in its place.
-        earlier_fields: by device, the settings that it had received before the failure.
-        ended: by name, the errors with which watches ended.
-        failures: steps of the run that did not succeed.
+        killed_ms: The time of the failure.
+        ranges: The ranges of the plan that was shown and then applied, as `recover plan` prints them.
+        lagging: The survivor that was cut off or paused, or 0 if there was none.
+        serves_s: The time from the failure until every range had served a write and a read.
+        grants: The lock grants in order, each recorded once its holder had received it.
+        passes: The fences that passed, each with the start time of its call.
+        held: The leases that their holders still consider valid at the end.
+        stored: The written keys that the cluster has at the end.
+        copies: For each named copy, the client's final data and the cluster's corresponding data.
+        earlier_fields: For each device, the settings that it had received before the failure.
+        ended: The error with which each watch ended, by name.
+        failures: The steps of the run that failed.
     """
 
     killed_ms: float = math.inf
@@ -84,18 +87,21 @@ class Observed:
     failures: list[str] = field(default_factory=list)
 
     def complete_until_ms(self, key: str) -> float:
-        """The plan's promise for a key. Infinite: its shard has a majority."""
+        """Returns the time up to which the plan promises to keep a key's writes.
+
+        The time is infinite if the key's shard still has a majority.
+        """
         for each in self.ranges:
             if (each["start"] or "") <= key and (not each["end"] or key < each["end"]):
                 return math.inf if each["has_majority"] else each["complete_until_ms"] or 0
         return math.inf
 
     def is_revoked(self, grant: Token) -> bool:
-        """Whether the recovery has ended this lease."""
+        """Returns whether the recovery has revoked this lease."""
         return grant.at_ms < self.killed_ms and self.complete_until_ms(grant.lock) < math.inf
 
     def gaps_ms(self) -> list[int]:
-        """From the plan's time to the failure, for each range that is rebuilt from a current replica."""
+        """Returns the window of possible data loss for each range rebuilt from an up-to-date replica."""
         return [
             round(self.killed_ms - (each["complete_until_ms"] or 0))
             for each in self.ranges
@@ -103,16 +109,16 @@ class Observed:
         ]
 
     def acknowledged(self) -> dict[str, float]:
-        """The keys of acknowledged writes, each with the time."""
+        """Maps the key of each acknowledged write to the time of the acknowledgement."""
         return {key: write.acked_ms for key, write in self.writes.items() if write.acked_ms < math.inf}
 
     def lost(self) -> list[str]:
-        """The keys of acknowledged writes that are gone."""
+        """Returns the keys of acknowledged writes that are missing from the cluster."""
         return [] if self.stored is None else [key for key in self.acknowledged() if key not in self.stored]
 
 
 def findings(seen: Observed) -> Iterator[tuple[str, str]]:
-    """Each broken rule, with a message."""
+    """Yields the rule and a message for each violation."""
     yield from (("run", failure) for failure in seen.failures)
     if seen.serves_s is not None and seen.serves_s > SERVES_WITHIN_S:
         yield "slow", f"all ranges served only {seen.serves_s:.1f} s after the failure"
@@ -161,7 +167,7 @@ def _of_locks(seen: Observed) -> Iterator[tuple[str, str]]:
 
 
 def result(seen: Observed, *, is_patient: bool = False) -> dict[str, Any]:
-    """The verdict and the figures of a result line. is_patient: without the rules about times."""
+    """Returns the verdict and stats for a result line. `is_patient` skips the timing rules."""
     broken: dict[str, list[str]] = {}
     for rule, message in findings(seen):
         if not (is_patient and rule in ("slow", "gap")):
@@ -184,7 +190,7 @@ def result(seen: Observed, *, is_patient: bool = False) -> dict[str, Any]:
 
 
 def summary(lines: Sequence[Mapping[str, Any]]) -> str:
-    """The result lines of many seeds in a few lines of text."""
+    """Summarises the results of many seeds in a few lines of text."""
 
     def total(name: str) -> int:
         return sum(line.get(name, 0) for line in lines)

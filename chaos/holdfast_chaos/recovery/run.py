@@ -31,14 +31,17 @@ from holdfast_chaos.workloads.tasks import is_wanted, now_ms
 RUN_S_MAX: Final = 240.0
 WRITES: Final = 60
 LOAD_S_MAX: Final = 10.0
-"""Before a lag, and during it, the load continues for this many acknowledged writes or this long."""
+"""The limits of the load phases before and during a lag, in acknowledged writes and in seconds."""
 APPLY_S: Final = 0.05
-"""About as long as the steps of `apply` take."""
+"""The approximate duration of the steps of `apply`."""
 MAJORITY_OF: Final = {(True, False): "shards", (False, True): "placement", (True, True): "both"}
 
 
 class Choices(NamedTuple):
-    """What a seed decides in advance. restart, interrupt: a survivor is killed before `plan`, in `apply`."""
+    """The choices that a seed makes before the run.
+
+    `restart` kills a survivor before `plan`, and `interrupt` kills one during `apply`.
+    """
 
     nodes: int
     lag: str
@@ -47,7 +50,7 @@ class Choices(NamedTuple):
 
 
 def choices_of(seed: int) -> Choices:
-    """The same for each run of a seed."""
+    """Derives the cluster size and the extra faults of a run from its seed."""
     rng = random.Random(seed)
     nodes, lag = rng.choice((3, 3, 5, 6, 7)), rng.choice(("", "", "cut", "cut", "paused"))
     return Choices(nodes, lag, rng.random() < 0.3, rng.random() < 0.3)
@@ -56,7 +59,10 @@ def choices_of(seed: int) -> Choices:
 async def run_seed(
     seed: int, folder: Path, program: tuple[str, ...] = PLAIN_NODE, *, is_patient: bool = False
 ) -> dict[str, Any]:
-    """Returns the result line. The nodes' files and the operator's log stay in `folder`."""
+    """Runs the recovery for one seed and returns its result line.
+
+    The nodes' files and the operator's log stay in `folder`.
+    """
     choices, seen = choices_of(seed), Observed()
     async with Cluster(folder, nodes=choices.nodes, splits=SLOTS[8::8], program=program) as cluster:
         await cluster.start(init=True)
@@ -70,7 +76,10 @@ async def run_seed(
 
 
 class _Run:
-    """step: what it is doing, for a failure's message. facts: for the result line."""
+    """The failure and the recovery for one seed.
+
+    `step` describes the current activity for error messages, and `facts` collects fields for the result line.
+    """
 
     def __init__(self, cluster: Cluster, choices: Choices, seen: Observed, rng: random.Random) -> None:
         self.step = "start"
@@ -102,7 +111,7 @@ class _Run:
             await users.settle()
 
     async def _prepare(self) -> None:
-        """Chooses the nodes to lose."""
+        """Sets up the cluster and chooses the nodes to lose."""
         admin, rng, numbers = self._cluster.admin, self._rng, self._cluster.numbers
         await admin.pause_planner()
         await admin.stop_eviction()
@@ -139,7 +148,7 @@ class _Run:
                     cluster.links.cut(between([lagging.number], [CLIENTS, *cluster.numbers]))
                 await self._load()
             self.facts["plan_open"] = await self._finds_open_plan()
-            for number in self._lost:  # all together: a kill waits for the process
+            for number in self._lost:  # stop them all at once, since each kill waits for its process
                 cluster.nodes[number].pause()
             self._seen.killed_ms = now_ms()
         finally:
@@ -169,7 +178,10 @@ class _Run:
         return False
 
     async def _reshape(self, rng: random.Random) -> None:
-        """Starts plan after plan. No move changes whether some shard will lose its majority."""
+        """Keeps starting splits, merges and moves.
+
+        No move changes whether some shard will lose its majority.
+        """
         admin, lost = self._cluster.admin.for_node(self._lost[0]), set(self._lost)
         while is_wanted():
             await asyncio.sleep(rng.uniform(0, 0.2))
@@ -195,7 +207,7 @@ class _Run:
     # ---- the operator ----
 
     async def _recover(self) -> bool:
-        """Plans and applies until that succeeds. False: there was nothing to recover."""
+        """Repeats `plan` and `apply` until they succeed. Returns False if there was nothing to recover."""
         interruption = asyncio.create_task(self._interrupt())
         try:
             while True:
@@ -214,7 +226,7 @@ class _Run:
         return True
 
     async def _plan(self) -> dict[str, Any]:
-        """The first plan for which all survivors have answered."""
+        """Repeats `recover plan` until all survivors have responded, and returns that plan."""
         plan: dict[str, Any] = {}
         while [node["node"] for node in plan.get("lost", ())] != self._lost:
             plan = await self._command("plan")
@@ -225,7 +237,10 @@ class _Run:
         return plan
 
     async def _command(self, *words: str) -> dict[str, Any]:
-        """Runs `holdfast recover` at any survivor. Empty: it failed."""
+        """Runs `holdfast recover` against a random survivor.
+
+        Returns the parsed output, or an empty dict if the command failed.
+        """
         words = ("recover", *words, "--endpoints", self._rng.choice(self._survivors).spec.address)
         self.step = " ".join(words)
         status, output = await run_cli(*words, "-o", "json")
@@ -248,12 +263,12 @@ def _nodes(group: Any) -> set[int]:
 
 
 def _hits(lost: Sequence[int], groups: Sequence[Any]) -> bool:
-    """Whether one of the groups has no majority without these nodes."""
+    """Returns whether losing these nodes leaves any of the groups without a majority."""
     return any(2 * len(_nodes(group).difference(lost)) <= len(group.replicas) for group in groups)
 
 
 def _has_begun(node: NodeProcess) -> bool:
-    """Whether the node has taken the first step of a recovery."""
+    """Returns whether the node has taken the first step of a recovery."""
     return (node.spec.data / "recovery").exists()
 
 

@@ -1,4 +1,4 @@
-"""The clients that run through a failure and its recovery. They note what they see; `judge.py` decides.
+"""The clients that run through a failure and its recovery, recording what they see for the judge.
 
 Every key begins with a slot, and shards are cut only between slots. A key is written once, so the cluster's
 final state shows which writes it has lost.
@@ -32,28 +32,31 @@ from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 SLOTS: Final = [f"{number:02}" for number in range(32)]
 DEVICES: Final = [f"{slot}-device" for slot in SLOTS[2::4]]
 HANDS: Final = 5
-"""Calls in flight of each client, so that it continues while some wait for a node that lags."""
+"""The number of concurrent calls per client, so that it continues while some wait for a slow node."""
 CALL_S, PATIENT_S, SETTLE_S = 2.0, 30.0, 30.0
 BOUND_MS: Final = 1000
 _WRITTEN: Final = "/written/"
 CHANNEL_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200))
 _FAILED: Final = (HoldfastError, PatternError, grpc.aio.AioRpcError)
 _IS_SESSION_READER: Final = ContextVar("is_session_reader", default=False)
-"""All clients share one logger. The tasks of a client inherit this from the task that calls it."""
+"""Marks the session reader's tasks, because all clients share one logger.
+
+A client's tasks inherit the value from the task that calls the client.
+"""
 
 Step = Callable[[], Awaitable[object]]
 
 
 class Users:
-    """See the module docstring."""
+    """The writers, readers, watches, lock holders and devices of a recovery run."""
 
     def __init__(self, endpoints: str, seen: Observed, rng: random.Random) -> None:
         self._endpoints, self._seen, self._rng = endpoints, seen, rng
         self._numbers = itertools.count(1)
         self._load: list[asyncio.Task[None]] = []
         self._warned_ms = 0.0
-        self._own: list[str] = []  # of the session reader
-        self._tokens: dict[str, Any] = {}  # of the stub client, by key
+        self._own: list[str] = []  # the keys that the session reader has written
+        self._tokens: dict[str, Any] = {}  # the stub client's session tokens, by key
         self._cached: set[str] = set()
         self._fences: dict[str, list[Lease]] = defaultdict(list)
         self._mirrors: dict[str, dict[str, str]] = defaultdict(dict)
@@ -88,7 +91,7 @@ class Users:
                 await cancel([*self._load, *tasks])
 
     def _steps(self) -> list[tuple[Step, float]]:
-        """What is repeated, and the mean pause in seconds."""
+        """Returns the steps that make up the load, each with its mean pause in seconds."""
         steps: list[tuple[Step, float]] = [
             (partial(self._put, self._client), 0.2),
             (lambda: _as_session_reader(self._use_session()), 0.3),
@@ -126,7 +129,7 @@ class Users:
         return key
 
     async def use_every_range(self) -> None:
-        """Returns when each slot has served a write and a linearizable read, to a client that was running."""
+        """Waits until every slot has served a write and a linearizable read to an existing client."""
 
         async def use(slot: str) -> None:
             await self._client.get(await self._put(self._client, slot, PATIENT_S), timeout_s=PATIENT_S)
@@ -219,7 +222,7 @@ class Users:
                 await self._try_fence(name, each)
 
     async def _hold(self, name: str) -> None:
-        """Holds a lock until it is lost. Its fence is tried also after that."""
+        """Holds a lock until it is lost, and keeps trying its fence even after that."""
         grant = None
         with suppress(*_FAILED):
             async with Lock(self._client, name, ttl=600).hold() as lease:
@@ -254,14 +257,17 @@ class Users:
     # ---- the end ----
 
     async def settle(self) -> None:
-        """Ends the load, and notes what the cluster and each client have. Watches and holders get time."""
+        """Stops the load, and records the final data of the cluster and of each client.
+
+        Watches and lock holders get time to catch up first.
+        """
         seen = self._seen
         await cancel(self._load)
         await asyncio.sleep(BOUND_MS / 1000)
         self._client.timeout_s = self._near.timeout_s = self._session.timeout_s = PATIENT_S
         end_ms = now_ms() + 1000 * SETTLE_S
         while True:
-            seen.stored = stored = await self._stored()  # each time: a cancelled write may still arrive
+            seen.stored = stored = await self._stored()  # reread: a cancelled write may still arrive
             seen.copies = {name: (mirror, stored) for name, mirror in self._mirrors.items()}
             if now_ms() > end_ms or not {"copy", "lease"} & dict(findings(seen)).keys():
                 break
@@ -282,7 +288,7 @@ class Users:
 
 
 async def _caught_up(watch: holdfast.Watch) -> None:
-    """Takes the first snapshot, which is empty."""
+    """Consumes the watch's initial snapshot, which is empty."""
     waiting = SLOTS
     while waiting:
         mark = await anext(watch)

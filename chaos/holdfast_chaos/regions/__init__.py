@@ -1,4 +1,4 @@
-"""Two regions of which one is lost: a demonstration of the runbook, and a measurement of the mirror.
+"""Loses one of two regions, to demonstrate the failover runbook and to measure the mirror.
 
 judge.py   the observations of one run, and the rules
 relay.py   the process that delays the packets between the regions

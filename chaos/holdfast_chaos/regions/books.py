@@ -22,13 +22,16 @@ NAMESPACE: Final = "books"
 TABLES: Final = ("ahead", "behind")
 WAIT_S: Final = 60.0
 Command = Callable[[str, str, bool], Awaitable[object]]
-"""Runs a line against a region, and raises unless it fails exactly if the flag says so."""
+"""A function that runs a command line in a region. The flag says whether the command must fail."""
 Connect = Callable[[str], Awaitable[holdfast.Client]]
-"""Opens a client of NAMESPACE in a region."""
+"""A function that opens a client for `NAMESPACE` in a region."""
 
 
 class Books:
-    """The steps in their order. The workers of eu and us have the file as their destination `db`."""
+    """The steps that move the write-behind jobs from eu to us and back.
+
+    The workers of both regions must have the SQLite file as their destination `db`.
+    """
 
     def __init__(self, file: Path, command: Command, connect: Connect, seen: Observed) -> None:
         self._file, self._command, self._connect, self._seen = file, command, connect, seen
@@ -53,7 +56,7 @@ class Books:
         await self._write("eu", "ahead", changed="v2", removed=None, added="v2")
 
     async def promote(self) -> None:
-        """After the loss of eu."""
+        """Promotes us after the loss of eu, recreates the jobs there, and checks the tables."""
         await self._run("us", f"mirror promote {NAMESPACE} --force --timeout 2s")
         await self._create("us", "ahead")
         await self._write("us", "ahead", later="v3")
@@ -65,7 +68,7 @@ class Books:
         await self._judge("us", "after the loss of eu")
 
     async def go_back(self) -> None:
-        """After the return of eu, with or without its data."""
+        """Fails back to eu once it has returned, with or without its data, and checks the tables."""
         await self._run("eu", f"mirror reverse {NAMESPACE} --from us --save {self._file.parent}")
         await self._pause("us", "behind")
         await self._write("us", "behind", is_stored=False, changed="v4", last=None)
@@ -80,7 +83,7 @@ class Books:
         await self._judge("eu", "after the way back")
 
     async def delete_old_jobs(self) -> None:
-        """Before `go_back`, if eu has kept its data."""
+        """Deletes the stale jobs in eu. Call this before `go_back` if eu has kept its data."""
         for table in TABLES:
             await self._run("eu", f"job delete {NAMESPACE}/{table} --confirm {table}")
 

@@ -1,4 +1,4 @@
-"""Judges the loss of a region by the promises of docs/operations/regions.md. Pure."""
+"""Checks the loss of a region against the promises in docs/operations/regions.md, without I/O."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 MEASURED: Final = "order/"
 """The prefix of the keys that the reader watches."""
 RATE_SHARE_MIN: Final = 0.95
-"""A run whose writers achieve less of their rate is void."""
+"""The share of the target rate that the writers must achieve, or the run is void."""
 
 
 class Limits(NamedTuple):
-    """What a run must achieve. These also measure the machine."""
+    """The rate and the times that a run must achieve. Meeting them also depends on the machine."""
 
     rate: float = 2000
     lag_p99_ms: float = 500
@@ -27,7 +27,7 @@ class Limits(NamedTuple):
 
 
 class Arrival(NamedTuple):
-    """A reader in the second region saw a key change. value: None if it was deleted."""
+    """A change that the reader saw in the second region. `value` is None for a deletion."""
 
     value: str | None
     at_ms: float
@@ -35,18 +35,20 @@ class Arrival(NamedTuple):
 
 @dataclass
 class Observed:
-    """What the operator and the users saw. A device counts as a key whose value is its setting `version`.
+    """The observations of the operator and the users during one run.
+
+    A device counts as a key whose value is its `version` setting.
 
     Attributes:
-        writes: those that were sent to the first region before it failed.
-        later_writes: those that were sent to the second region after its promotion.
-        measured_ms: the lag is that of the writes which were acknowledged between these times.
-        complete_until_ms: the time that the promotion named.
-        promoted: what the second region held after its promotion, before anybody wrote to it.
-        returned: what the first region held after the way back.
-        differences: between copies that must be equal, by the name of the comparison.
-        wrong_devices: syncs after which a device differed from its document.
-        failures: steps of the run that did not succeed.
+        writes: The writes sent to the first region before it failed.
+        later_writes: The writes sent to the second region after its promotion.
+        measured_ms: The start and end of the period whose acknowledged writes count towards the lag.
+        complete_until_ms: The time up to which the promotion declared the mirror complete.
+        promoted: The content of the second region after its promotion, before anybody wrote to it.
+        returned: The content of the first region after the failback.
+        differences: The differences between copies that must be equal, by the name of the comparison.
+        wrong_devices: The syncs after which a device differed from its document.
+        failures: The steps of the run that failed.
     """
 
     writes: dict[str, list[Write]] = field(default_factory=lambda: defaultdict(list))
@@ -64,13 +66,16 @@ class Observed:
     failures: list[str] = field(default_factory=list)
 
     def compare(self, name: str, one: Mapping[str, object], other: Mapping[str, object]) -> int:
-        """Notes how two copies differ; returns the number of such keys."""
+        """Records how two copies differ, and returns the number of keys that differ."""
         keys = sorted(key for key in one.keys() | other.keys() if one.get(key) != other.get(key))
         self.differences[name] = [f"{key} is {one.get(key)} and {other.get(key)}" for key in keys]
         return len(keys)
 
     def lags_ms(self) -> list[float]:
-        """From each measured acknowledgement until the reader saw that write or a later one; ascending."""
+        """Returns the replication lag of each measured write, in ascending order.
+
+        The lag runs from the acknowledgement until the reader saw that write or a later one.
+        """
         first_ms, last_ms = self.measured_ms
         return sorted(
             max(0.0, _arrived_ms(writes, at, self.arrivals.get(key, ())) - write.acked_ms)
@@ -81,7 +86,7 @@ class Observed:
         )
 
     def lost(self, before_ms: float = math.inf) -> list[str]:
-        """The keys whose last write before a time is not in the promoted region."""
+        """Returns the keys whose last write acknowledged before `before_ms` was lost in the failover."""
         if (promoted := self.promoted) is None:
             return []
         return [
@@ -99,12 +104,12 @@ def _arrived_ms(writes: Sequence[Write], position: int, arrivals: Sequence[Arriv
 
 
 def percentile(ordered: Sequence[float], percent: float) -> float:
-    """By nearest rank; infinite without samples."""
+    """Returns the nearest-rank percentile of sorted samples, or infinity if there are none."""
     return ordered[math.ceil(len(ordered) * percent / 100) - 1] if ordered else math.inf
 
 
 def judge(seen: Observed, limits: Limits) -> CheckResult:
-    """The verdict of a run, with its figures."""
+    """Checks the observations of a failover run, and returns the verdict with its stats."""
     lags, seconds = seen.lags_ms(), (seen.measured_ms[1] - seen.measured_ms[0]) / 1000
     figures: dict[str, float] = {"writes_per_s": round(len(lags) / seconds) if seconds else 0}
     if lags:

@@ -1,6 +1,7 @@
-"""Two regions on this machine: each is a host (`host_network.py`) with a cluster, a CA and a worker.
+"""Runs two regions on this machine, each a host (`host_network.py`) with a cluster, CA and worker.
 
-Packets between the two hosts pass through `relay.py`. The harness reaches both over the bridge, at once.
+Packets between the two hosts pass through `relay.py`. The harness reaches both over the bridge, without
+delay.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Distance:
         self._relay: subprocess.Popen[bytes] | None = None
 
     def connect(self) -> None:
-        """Lets all packets pass."""
+        """Starts the relay and removes all cuts, so that packets can pass."""
         command = [
             sys.executable,
             "-m",
@@ -52,12 +53,15 @@ class Distance:
         self.network.links.heal()
 
     def cut_off(self, host: int) -> None:
-        """From now on a host is silent, and the packets under way are lost."""
+        """Disconnects a host from the other region and from clients, dropping the packets in flight."""
         self.close()
         self.network.links.cut(between([host], [CLIENTS]))
 
     def round_trip_ms(self) -> float:
-        """The shortest of a few TCP handshakes from the second region to the first. Blocks."""
+        """Measures the fastest of three TCP handshakes from the second region to the first.
+
+        This call blocks.
+        """
 
         def handshake() -> float:
             began = time.monotonic()
@@ -91,7 +95,10 @@ def distance(folder: Path, delay_s: float) -> Iterator[Distance]:
 
 
 class Region(Cluster):
-    """A cluster whose nodes share a host and differ in their ports. tls: the files of its administrator."""
+    """A cluster whose nodes share one host and use different ports.
+
+    `tls` holds the paths of the administrator's TLS files.
+    """
 
     def __init__(self, name: str, folder: Path, network: HostNetwork, host: int, nodes: int) -> None:
         self.name, self.host = name, host
@@ -121,11 +128,11 @@ class Region(Cluster):
 
     @property
     def access(self) -> dict[str, str]:
-        """How to reach it, in the words of a context and of a worker's destination."""
+        """The region's connection settings, named as in a CLI context or a worker's destination."""
         return {"endpoints": self.endpoints, **{f"tls_{name}": file for name, file in self.tls.items()}}
 
     def add_worker(self, other: Region, database: Path) -> None:
-        """Gives it a worker that may read from the other region, and write to an SQLite file."""
+        """Adds a worker that can read from the other region and write to an SQLite file."""
         own = {f"HOLDFAST_{name.upper()}": value for name, value in self.access.items()}
         worker = WorkerProcess(
             1,
@@ -145,18 +152,18 @@ class Region(Cluster):
         await asyncio.gather(*(worker.ready() for worker in self._workers))
 
     async def connect(self, namespace: str) -> holdfast.Client:
-        """A client for the caller to close."""
+        """Opens a client for a namespace. The caller must close it."""
         return await holdfast.connect(
             self.endpoints, namespace=namespace, tls=holdfast.Tls(**self.tls), timeout_s=30
         )
 
     def halt(self) -> None:
-        """Stops all processes at the same moment. A kill would wait for each."""
+        """Pauses all processes at the same moment, unlike `kill`, which waits for each in turn."""
         for process in (*self.nodes.values(), *self._workers):
             process.pause()
 
     def kill(self) -> None:
-        """Ends all processes."""
+        """Kills the nodes and the worker."""
         for process in (*self.nodes.values(), *self._workers):
             process.kill()
 

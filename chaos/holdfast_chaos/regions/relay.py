@@ -1,8 +1,10 @@
-"""`python -m holdfast_chaos.regions.relay SECONDS FD FD`: carries IP packets between two TUN devices, late.
+"""Relays IP packets between two TUN devices after a fixed delay.
 
-Not every kernel has netem. The proxies of other runs would not do either: they answer TCP's handshake and
-acknowledge data at once, and need addresses of their own. The relay is a process, so that the harness's
-load does not add to the delay. It ends with its standard input.
+Run it as `python -m holdfast_chaos.regions.relay SECONDS FD FD`. It exits when its standard input is closed.
+
+Not every kernel has netem. The proxies of other runs are not suitable either: they complete the TCP handshake
+and acknowledge data immediately, and they need their own addresses. The relay is a separate process, so that
+the harness's load does not add to the delay.
 """
 
 from __future__ import annotations
@@ -17,11 +19,11 @@ from typing import Final
 
 PACKET_BYTES_MAX: Final = 65_536
 PACKETS_MAX: Final = 50_000
-"""Under way. Further ones are dropped, as by a router."""
+"""The maximum number of packets in flight. Further packets are dropped, as a router would do."""
 
 
 def relay(delay_s: float, one: int, other: int, until_readable: int) -> None:
-    """Writes each packet of a descriptor to the other one, after the delay and in their order."""
+    """Forwards packets between two file descriptors, in order and after the delay."""
     opposite = {one: other, other: one}
     under_way: deque[tuple[float, int, bytes]] = deque()
     while True:

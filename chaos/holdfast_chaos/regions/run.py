@@ -35,7 +35,10 @@ WARM_UP_SHARE: Final = 0.2
 
 
 class Options(NamedTuple):
-    """seconds: of the measurement. wipe: the lost region also loses its disks."""
+    """The options of a failover run.
+
+    `seconds` is the length of the lag measurement, and `wipe` makes the lost region lose its disks too.
+    """
 
     seconds: float
     rate: float
@@ -45,7 +48,10 @@ class Options(NamedTuple):
 
 
 async def run(options: Options, folder: Path, say: Callable[[str], None]) -> Observed:
-    """The files of both regions stay in `folder`."""
+    """Performs a failover and a failback, and returns the observations.
+
+    The files of both regions stay in `folder`.
+    """
     seen = Observed()
     folder.mkdir(parents=True)  # noqa: ASYNC240 - nothing runs yet
     async with AsyncExitStack() as stack:
@@ -175,7 +181,10 @@ class _Operator:
         self._say(f"\n== eu is lost at {_clock(seen.failed_ms)} UTC: it is killed and cut off.")
 
     async def _measured_writes_arrive(self) -> None:
-        """Writes continue. A measured one that is still missing then has an infinite lag."""
+        """Waits, under load, until the mirror has a write from after the measurement.
+
+        A measured write that has still not arrived by then has an infinite lag.
+        """
         seen = self._seen
 
         def has_later_arrival() -> bool:
@@ -188,7 +197,7 @@ class _Operator:
         await self._command(self._us, f"mirror promote {NAMESPACE}")
         await in_us.put("promoted", "yes")
         seen.promotion_s = (now_ms() - began_ms) / 1000
-        # A repeat is safe, and gives the same answer.
+        # Repeating the promotion is safe, and gives the same response.
         output = await self._command(self._us, f"mirror promote {NAMESPACE} -o json", is_shown=False)
         seen.complete_until_ms = until_ms = json.loads(output)[0]["complete_until_ms"]
         seen.promoted = await self._users.content(in_us)

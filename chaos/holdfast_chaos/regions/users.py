@@ -1,7 +1,7 @@
 """The users of two regions: writers, devices with their operators, and a reader of the mirror.
 
-They note what they see; `judge.py` decides. The harness reaches both regions without delay, as a user in
-each would, and has one clock for both.
+They only record what they see, and `judge.py` checks it. The harness reaches both regions without delay, as a
+local user would, and uses one clock for both.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ VALUE_BYTES: Final = 100
 TICK_S: Final = 0.005
 IN_FLIGHT_MAX: Final = 4000
 REWRITTEN_KEYS: Final = 5000
-"""Half of the writes change or delete one of so many recent keys. The others make new keys."""
+"""The number of recent keys that can be rewritten.
+
+Half of the writes change or delete one of them, and the rest create new keys.
+"""
 
 
 @dataclass
 class _Device:
-    """asked: the client of the region from which it has its point."""
+    """The state of a simulated device. `asked` is the client of the region that issued its point."""
 
     name: str
     point: str = ""
@@ -41,7 +44,10 @@ class _Device:
 
 
 class Users:
-    """newest_arrived_ms: the start of the latest first write of a key that the reader has seen."""
+    """The writers, the devices and the mirror's reader.
+
+    `newest_arrived_ms` is the start time of the first write to the newest key that the reader has seen.
+    """
 
     def __init__(self, seen: Observed, rng: random.Random, rate: float) -> None:
         self._seen, self._rng, self._rate = seen, rng, rate
@@ -55,23 +61,23 @@ class Users:
         self.newest_arrived_ms = 0.0
 
     def start(self, client: holdfast.Client, writes: dict[str, list[Write]]) -> None:
-        """Lets all writers and devices use a region. writes: gets theirs."""
+        """Starts the writers and devices against one region, recording their writes in `writes`."""
         self._is_stopping, self._writes = False, writes
         work = [self._write_steadily(client), *(self._live(client, device) for device in self._devices)]
         self._tasks = [asyncio.create_task(each) for each in work]
 
     async def finish(self) -> None:
-        """Lets them complete their calls, and stop."""
+        """Stops the writers and devices once their current calls have completed."""
         self._is_stopping = True
         await asyncio.gather(*self._tasks)
         await asyncio.gather(*self._calls)
 
     async def abandon(self) -> None:
-        """Stops them immediately. The outcomes of their calls stay unknown."""
+        """Cancels the writers and devices, leaving the outcomes of their calls unknown."""
         await cancel([*self._tasks, *self._calls])
 
     async def _noted(self, key: str, value: str | None, call: Any) -> bool:
-        """Makes a write. False: its outcome is unknown."""
+        """Performs and records a write. Returns False if its outcome is unknown."""
         writes = self._writes[key]
         writes.append(Write(value, now_ms()))
         try:
@@ -108,7 +114,7 @@ class Users:
             self._idle_keys.append(key)
 
     async def read_mirror(self, client: holdfast.Client) -> None:
-        """Notes when each change arrives, until it is cancelled."""
+        """Records the arrival time of each change in the mirror, until the task is cancelled."""
         async with client.watch(prefix=MEASURED, or_snapshot=True) as watch:
             async for event in watch:
                 if isinstance(event, holdfast.Event):
@@ -120,7 +126,10 @@ class Users:
     # ---- devices ----
 
     async def _live(self, client: holdfast.Client, device: _Device) -> None:
-        """An operator sets one field and deletes another. The device is often offline, and misses several."""
+        """Keeps updating a device's document, setting one random field and deleting another.
+
+        The device syncs after only some of the updates, as if it were often offline.
+        """
         while is_wanted() and not self._is_stopping:
             number = next(self._numbers)
             kept, dropped = self._rng.sample("abcdefgh", 2)
@@ -133,7 +142,10 @@ class Users:
             await asyncio.sleep(self._rng.uniform(0.5, 1.5) * DEVICE_PAUSE_S)
 
     async def _sync(self, client: holdfast.Client, device: _Device) -> None:
-        """No client changes the document between the sync and the comparison."""
+        """Syncs a device and compares its settings with its document.
+
+        No client changes the document in between.
+        """
         changes = await client.devices.sync(device.name, device.point, {"online": True})
         self._seen.counts["syncs"] += 1
         self._seen.counts["syncs_with_a_point_of_the_other_region"] += device.asked not in (None, client)
@@ -147,13 +159,13 @@ class Users:
             self._seen.wrong_devices.append(f"{device.name} has {device.settings}, not {desired}")
 
     async def sync_all(self, client: holdfast.Client) -> None:
-        """Every device syncs once. Raises HoldfastError."""
+        """Syncs every device once. Raises HoldfastError if a sync fails."""
         await asyncio.gather(*(self._sync(client, device) for device in self._devices))
 
     # ---- what a region holds ----
 
     async def content(self, client: holdfast.Client) -> dict[str, str]:
-        """The keys and the devices, in the form of their writes."""
+        """Returns the values of a region's keys and devices, in the same form as the recorded writes."""
         found = {
             item.key.decode(): item.value.decode().rstrip() async for item in client.scan(prefix=MEASURED)
         }
@@ -163,7 +175,7 @@ class Users:
         return found
 
     async def documents(self, client: holdfast.Client) -> dict[str, tuple[dict[str, Any], dict[str, Any]]]:
-        """The desired and the reported settings of each device."""
+        """Returns the desired and reported settings of each device."""
         found = await asyncio.gather(*(client.devices.get(device.name) for device in self._devices))
         return {
             device.name: (dict(document.desired), dict(document.reported))

@@ -28,12 +28,12 @@ class Scale(NamedTuple):
 
 
 def across(seconds: float) -> Scale:
-    """The time axis, over the whole width."""
+    """Returns the scale of a time axis that spans the whole width."""
     return Scale(0.0, max(seconds, 0.001), LEFT, WIDTH - RIGHT)
 
 
 def figure(height: float, title: str, pieces: Iterable[str]) -> str:
-    """A complete drawing."""
+    """Wraps elements in a complete SVG drawing with a title."""
     body = "\n".join(pieces)
     return (
         f'<svg viewBox="0 0 {WIDTH} {height:g}" role="img" aria-label="{escape(title)}">\n'
@@ -42,7 +42,7 @@ def figure(height: float, title: str, pieces: Iterable[str]) -> str:
 
 
 def box(x: float, y: float, width: float, height: float, kind: str, tip: str = "") -> str:
-    """A rectangle with a tooltip."""
+    """Returns an SVG rectangle with an optional tooltip."""
     tooltip = f"<title>{escape(tip)}</title>" if tip else ""
     return (
         f'<rect x="{x:g}" y="{y:g}" width="{max(width, 1.5):g}" height="{height:g}"'
@@ -51,17 +51,16 @@ def box(x: float, y: float, width: float, height: float, kind: str, tip: str = "
 
 
 def text(x: float, y: float, words: str, kind: str = "", anchor: str = "start") -> str:
-    """A line of text."""
+    """Returns an SVG element for one line of text."""
     return f'<text x="{x:g}" y="{y:g}" class="{escape(kind)}" text-anchor="{anchor}">{escape(words)}</text>'
 
 
 def line(x1: float, y1: float, x2: float, y2: float, kind: str = "grid") -> str:
-    """A straight line."""
     return f'<line x1="{x1:g}" y1="{y1:g}" x2="{x2:g}" y2="{y2:g}" class="{escape(kind)}"/>'
 
 
 def path(points: Sequence[tuple[float, float] | None], kind: str) -> str:
-    """A line through points; None interrupts it."""
+    """Returns an SVG path through the points, with a break at each None."""
     words: list[str] = []
     is_down = False
     for point in points:
@@ -74,7 +73,7 @@ def path(points: Sequence[tuple[float, float] | None], kind: str) -> str:
 
 
 def area(points: Sequence[tuple[float, float]], floor: float, kind: str) -> str:
-    """The area between points and a base line."""
+    """Returns an SVG path that fills the area between the points and a baseline."""
     if not points:
         return ""
     words = [f"M{points[0][0]:g} {floor:g}", *(f"L{x:g} {y:g}" for x, y in points)]
@@ -82,7 +81,7 @@ def area(points: Sequence[tuple[float, float]], floor: float, kind: str) -> str:
 
 
 def ticks(most: float, about: int = 4) -> list[float]:
-    """Round values from 0 to most."""
+    """Returns round values from 0 to `most` for the ticks of an axis."""
     step = 1.0
     while most / step > about:
         step *= 2.5 if str(step).lstrip("0.").startswith("2") else 2.0

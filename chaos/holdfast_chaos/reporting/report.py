@@ -1,9 +1,7 @@
-"""The HTML report of a run: one page without external files.
+"""Renders a record and its check results as one self-contained HTML page, without any I/O.
 
-It shows the verdicts with their evidence; throughput, latency, faults and leaders over one time axis; a
+The page shows the verdicts with their evidence; throughput, latency, faults and leaders over one time axis; a
 drawing of the operations in each violation; the cost of each fault; and the command that repeats the run.
-
-Pure: converts a record and the checkers' results to a string.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from holdfast_chaos.reporting.wording import MEANINGS, rule_of, time_spent
 from holdfast_chaos.verdict import CheckResult, Finding, Verdict, overall
 
 DRAWN_MAX: Final = 6
-"""Findings with a drawing. All findings are listed."""
+"""The maximum number of findings that get a drawing. The others are still listed."""
 _LINE: Final = re.compile(r"^line (\d+): ")
 _ENDINGS: Final = {
     Ending.OK: "It succeeded.",
@@ -47,7 +45,10 @@ _SETTINGS: Final = {
     "no_errors": "a failed call breaks a rule (--no-errors)",
     "leases": "read leases (--leases)",
 }
-"""The settings that a user chooses. The header's other ones are constants for the checkers."""
+"""The labels of the settings that a user chooses.
+
+The header's other settings are constants for the checkers.
+"""
 _CHART_KEY: Final = (
     "Shaded: a fault is active. Each Raft group replicates one shard, or the cluster's metadata;"
     " the number in its bar is the node that leads it."
@@ -93,7 +94,7 @@ svg .open { fill:var(--doubt); opacity:.4; }
 
 
 def page(record: Record, results: Iterable[CheckResult]) -> str:
-    """The page as HTML."""
+    """Renders the report of a run as HTML."""
     results = tuple(results)
     operations = pair(record.events)
     timeline = timeline_of(operations, notes(record.events))
@@ -148,7 +149,7 @@ def _verdicts(results: Sequence[CheckResult]) -> str:
 
 
 def _over_time(timeline: Timeline) -> str:
-    """Throughput, latency, faults and leaders over one axis. Faults are shaded in all charts."""
+    """Draws throughput, latency, faults and leaders on one time axis, shading the faults."""
     x = across(timeline.seconds)
     groups = sorted({led.group for led in timeline.leader_terms})
     names = list(dict.fromkeys(fault.name for fault in timeline.faults))
@@ -200,7 +201,10 @@ def _rates(timeline: Timeline, x: Scale, top: float) -> Iterator[str]:
 
 
 def _latencies(timeline: Timeline, x: Scale, top: float) -> Iterator[str]:
-    """Logarithmic, because an election takes a thousand times longer than a read."""
+    """Draws the p50 and p99 latencies.
+
+    The scale is logarithmic, because an election takes a thousand times longer than a read.
+    """
     worst = max((b.p99 for b in timeline.bins if b.p99), default=10.0)
     last = math.ceil(math.log10(max(worst, 10.0)))
     y = Scale(-1.0, last, top + 120, top + 20)
@@ -249,13 +253,16 @@ def _violations(results: Sequence[CheckResult], operations: Sequence[Operation])
 
 
 def _operations_of(finding: Finding, by_line: Mapping[int, Operation]) -> list[Operation]:
-    """The operations in a finding's story, found by their line numbers."""
+    """Returns the operations that a finding's story mentions by line number."""
     lines = [int(match[1]) for line in finding.story if (match := _LINE.match(line))]
     return [by_line[line] for line in dict.fromkeys(lines) if line in by_line]
 
 
 def _drawn(shown: Sequence[Operation]) -> str:
-    """One row per process, a box from each invoke to its reply. Unknown outcomes extend to the edge."""
+    """Draws one row per process, with a box from each invoke to its reply.
+
+    Unknown outcomes extend to the edge.
+    """
     rows = list(dict.fromkeys(o.invoke.process for o in sorted(shown, key=lambda o: o.start_ns)))
     first = min(o.start_ns for o in shown)
     ends = [o.end_ns for o in shown if o.end_ns != FOREVER]
@@ -285,7 +292,7 @@ def _drawn(shown: Sequence[Operation]) -> str:
 
 
 def _short(operation: Operation) -> str:
-    """A short description of an operation."""
+    """Returns a short label for an operation's box."""
     given = "" if operation.argument is None else f" {operation.argument}"
     answer = operation.ending.value
     if operation.is_ok and not operation.is_write:

@@ -20,9 +20,10 @@ BIN_S_MIN: Final = 0.25
 
 
 class Bin(NamedTuple):
-    """A time interval. Rates are operations per second; p50, p99 in ms, None: nothing succeeded.
+    """The throughput and latency of one time interval.
 
-    An operation is answered if it succeeded or its condition was not met.
+    Rates are in operations per second, and an operation counts as answered if it succeeded or its condition
+    was not met. `p50` and `p99` are in milliseconds, or None if nothing succeeded.
     """
 
     begin_s: float
@@ -33,7 +34,7 @@ class Bin(NamedTuple):
 
 
 class LeaderTerm(NamedTuple):
-    """A node leads a group in a term, from begin to end."""
+    """The period in which a node led a group in one term."""
 
     group: int
     node: int
@@ -43,7 +44,7 @@ class LeaderTerm(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """All data of the drawing."""
+    """The data behind the report's time chart."""
 
     seconds: float
     bin_s: float
@@ -53,7 +54,7 @@ class Timeline(NamedTuple):
 
 
 def timeline_of(operations: Sequence[Operation], notes: Sequence[Event]) -> Timeline:
-    """The timeline of a whole record."""
+    """Builds the timeline of a whole record."""
     times = [operation.start_ns for operation in operations]
     times += [operation.reply.time_ns for operation in operations if operation.reply is not None]
     times += [note.time_ns for note in notes]
@@ -79,7 +80,7 @@ def _bins(operations: Iterable[Operation], seconds: float, bin_s: float) -> Iter
 
 
 def quantile(ordered: Sequence[float], share: float) -> float | None:
-    """The value that a share of the sorted values does not exceed; None: there are no values."""
+    """Returns the given quantile of sorted values, or None if there are no values."""
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else None
 
 

@@ -1,4 +1,4 @@
-"""What terminal and report both say about a run: the meaning of its verdict, and where its time went."""
+"""Text shared by the terminal and the report: what a verdict means, and where the time went."""
 
 from __future__ import annotations
 
@@ -22,12 +22,15 @@ WHY_LONGER: Final = (
 
 
 def rule_of(checker: str) -> str:
-    """What the checker demands; empty for the result of a workload that has no checkers."""
+    """Returns the rule that a checker enforces, or an empty string if there is no such checker."""
     return CHECKERS[checker].rule if checker in CHECKERS else ""
 
 
 def time_spent(record: Record) -> str:
-    """How long load and final reads took, and why that exceeds `--time`; empty if the record does not say."""
+    """Describes how long the load and the final reads took, and why the load exceeded `--time`.
+
+    Returns an empty string if the record does not mark the end of the load.
+    """
     load_s = next((note.time_ns / 1e9 for note in notes(record.events) if note.f == LOAD_END), None)
     if load_s is None:
         return ""

@@ -21,14 +21,14 @@ from holdfast_chaos.workloads.recorder import Recorder
 
 SERVICES: Final = 3
 ROWS: Final = [f"{part}.{number}/row" for part in range(PARTS) for number in (1, 3, 5, 9)]
-"""Between the other keys of each shard, so that splits separate them."""
+"""The names of the rows. They sort between each shard's other keys, so splits separate them."""
 BOUNDS_MS: Final = (None, 100, 400, 1000)
 LOAD_S_MAX: Final = 0.2
 READ_EVERY_S, WRITE_EVERY_S = 0.03, 0.15
 
 
 class CacheUsers:
-    """See the module docstring."""
+    """Services that read and write the rows of a simulated database through the cache."""
 
     def __init__(self, endpoints: str, recorder: Recorder, rng: random.Random) -> None:
         self._endpoints, self._recorder, self._rng = endpoints, recorder, rng
@@ -36,7 +36,7 @@ class CacheUsers:
         self._writes_ended: Counter[str] = Counter()
 
     async def run(self) -> None:
-        """Reads and writes until it is cancelled."""
+        """Runs all services until the task is cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for number in range(SERVICES):
                 tasks.create_task(self._serve(number))

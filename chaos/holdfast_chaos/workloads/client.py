@@ -1,7 +1,8 @@
-"""One client of a run: sends the generator's requests, and records their invokes and replies.
+"""One client of a run, which sends the generator's requests and records their outcomes.
 
-A client has several hands, and each hand is a process in the record. Requests that they send at the same
-moment share a frame. All hands use one session, which orders only operations that do not overlap.
+A client has several concurrent tasks, called *hands*, and each is a separate process in the record. Requests
+that they send at the same moment share a frame. All hands use one session, which orders only operations that
+do not overlap.
 
 Invariants: each hand has at most one operation in flight. An invoke is in the file before its request is
 sent. After an unknown outcome the process is retired, and the hand continues as a new process in the same
@@ -28,11 +29,11 @@ TIMEOUT_S: Final = 3.0
 AGAIN_S: Final = 0.1
 Connect = Callable[..., Awaitable[holdfast.Client]]
 SEEN_MAX: Final = 2000
-"""Revisions that a client remembers, for conditions."""
+"""The number of keys whose revision a client remembers for use in conditions."""
 
 
 class WorkloadClient:
-    """A client with several hands. It connects in `open`."""
+    """A client that runs several concurrent operations in one session and records them."""
 
     def __init__(
         self,
@@ -47,7 +48,11 @@ class WorkloadClient:
         timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
-        """slot: the client's fixed number, from 1; fresh_number: returns the number of a new process."""
+        """Creates a client that does not connect until `open` is called.
+
+        `slot` is the client's fixed number, starting at 1, and `fresh_number` returns an unused process
+        number.
+        """
         self._connect = connect
         self._timeout_s = timeout_s
         self.slot = slot
@@ -61,24 +66,27 @@ class WorkloadClient:
         self._seen: dict[str, int] = {}
         self._client: holdfast.Client | None = None
         self._calls: Calls | None = None
-        # In the order of their invokes. A crash ends them in this order.
+        # The calls in flight are kept in the order of their invokes, and a crash cancels them in that order.
         self._under_way: dict[asyncio.Task[dict[str, Any]], None] = {}
         self._ended_by_crash: set[asyncio.Task[dict[str, Any]]] = set()
         self._is_open = asyncio.Event()
 
     @property
     def session(self) -> str:
-        """The session whose guarantees apply to its operations."""
+        """The name of the client's current session in the record, which changes with each crash."""
         return f"s{self.slot}" if not self.crashes else f"s{self.slot}.{self.crashes}"
 
     @property
     def client(self) -> holdfast.Client:
-        """The SDK client; only after `open`."""
+        """The SDK client, which is available only after `open`."""
         assert self._client is not None
         return self._client
 
     async def open(self, token: bytes | None = None) -> None:
-        """Connects. Every third client stays on gRPC, so each run judges both paths. Raises HoldfastError."""
+        """Connects to the cluster, or raises HoldfastError.
+
+        Every third client stays on gRPC, so that each run tests both gRPC and the direct path.
+        """
         direct = False if self.slot % 3 == 2 else None
         self._client = await self._connect(
             self._endpoints,
@@ -91,12 +99,11 @@ class WorkloadClient:
         self._is_open.set()
 
     async def close(self) -> None:
-        """Closes the connection."""
         if self._client is not None:
             await self._client.aclose()
 
     async def execute(self, request: Request, hand: int = 0) -> bool:
-        """Runs one operation, from its invoke to its reply. True: it succeeded."""
+        """Runs one operation, records its invoke and reply, and returns whether it succeeded."""
         await self._is_open.wait()
         invoke = self._invoke(request, hand)
         is_write = request.f in WRITES
@@ -166,12 +173,12 @@ class WorkloadClient:
             self._seen.pop(next(iter(self._seen)))
 
     def take_token(self, other: WorkloadClient) -> None:
-        """From now on this session has seen everything that the other one has seen."""
+        """Merges another client's token, so that this session sees everything that the other has seen."""
         self.client.merge_token(other.client.token)
         self._recorder.note("token", {"from": other.session, "to": self.session})
 
     async def crash(self) -> bool:
-        """Ends the client immediately and replaces it. True: an operation was in flight."""
+        """Drops the connection and starts a new session. Returns True if an operation was in flight."""
         token, before = self.client.token, self.session
         was_asking = bool(self._under_way)
         self._is_open.clear()

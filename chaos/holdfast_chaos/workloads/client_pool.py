@@ -1,8 +1,8 @@
-"""All clients of a run: they share a request rate, and read every object at the end.
+"""All clients of a run, which share a request rate and read every object at the end.
 
-A hand whose operation takes long sends fewer requests and does not catch up later. Otherwise a burst after
-each fault would hide how the cluster recovers. Each hand of a client uses one part of the key space, so a
-shard that does not answer blocks only the hands in its own part.
+A task whose operation takes long sends fewer requests and does not catch up later. Otherwise a burst after
+each fault would hide how the cluster recovers. Each task of a client uses one part of the key space, so a
+shard that does not respond blocks only the tasks of its own part.
 """
 
 from __future__ import annotations
@@ -25,8 +25,6 @@ FINAL_PAUSE_S: Final = 0.25
 
 
 class ClientPool:
-    """The clients of a run."""
-
     def __init__(
         self,
         endpoints: str,
@@ -41,7 +39,10 @@ class ClientPool:
         timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
-        """hands: per client; rate: requests per second in total; groups_stand: see `sdk_calls.Calls`."""
+        """Creates the clients, each with `hands` tasks, which together send `rate` requests a second.
+
+        `groups_are_fixed` tells them that the shards will not change during the run.
+        """
         self._recorder = recorder
         self._generator = generator
         self._interval_s = clients * hands / rate
@@ -72,7 +73,7 @@ class ClientPool:
 
     @property
     def _hands(self) -> list[tuple[WorkloadClient, int]]:
-        """Each client with each of its hands."""
+        """A (client, task index) pair for each concurrent task of each client."""
         return [(client, hand) for client in self.clients for hand in range(len(client.numbers))]
 
     async def _keep_asking(self, client: WorkloadClient, hand: int, is_over: Callable[[], bool]) -> None:

@@ -20,7 +20,7 @@ from holdfast_chaos.plan.keyspace import PARTS, PREFIXES
 from holdfast_chaos.workloads.recorder import Recorder
 
 DEVICES: Final = [f"{PREFIXES['fleet']}{part}.{n}-device" for part in range(PARTS) for n in (1, 3, 5, 9)]
-"""Between the other keys of each shard, so that splits separate them."""
+"""The names of the devices. They sort between each shard's other keys, so splits separate them."""
 CLIENTS: Final = 3
 UPDATE_EVERY_S, OFFLINE_S = 0.6, 0.7
 UPDATE_TIMEOUT_S: Final = 30.0  # longer than a fault, so that few outcomes are unknown
@@ -34,12 +34,15 @@ class _Device:
 
     @property
     def revision(self) -> int | None:
-        """Programs must not look into a point; the checker needs to."""
+        """The revision in the device's point.
+
+        Real programs must not parse a point, but the checker needs to.
+        """
         return int(self.point.partition(".")[0], 16) if self.point else None
 
 
 class FleetUsers:
-    """See the module docstring."""
+    """The simulated devices and operators of the `fleet` workload."""
 
     def __init__(self, endpoints: str, recorder: Recorder, rng: random.Random) -> None:
         self._endpoints, self._recorder, self._rng = endpoints, recorder, rng
@@ -47,7 +50,7 @@ class FleetUsers:
         self._services: list[Devices] = []
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs every device and its operator until the task is cancelled."""
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
             for _ in range(CLIENTS):
                 client = await stack.enter_async_context(holdfast.connect(self._endpoints, timeout_s=30))
@@ -99,7 +102,7 @@ class FleetUsers:
                 changes = await service.sync(
                     device.name, device.point, {"n": report}, timeout_s=UPDATE_TIMEOUT_S
                 )
-                if self._rng.random() < 0.9 or not device.point:  # else it fails before it has stored them
+                if self._rng.random() < 0.9 or not device.point:  # otherwise it crashes before storing them
                     self._take(device, changes, began_ns, report)
                 if only_watches or self._rng.random() < 0.3:
                     with suppress(TimeoutError):

@@ -25,7 +25,7 @@ READ_AT_LAST_S: Final = 20.0
 
 
 class LabelOperator:
-    """Sets and reads labels. node: the id of the node that has them."""
+    """Repeatedly sets and reads the labels of the node whose id is `node`."""
 
     def __init__(
         self, cluster: Cluster, recorder: Recorder, node: int, rng: random.Random, every_s: float = EVERY_S
@@ -38,14 +38,14 @@ class LabelOperator:
         self._tries = 0
 
     async def run(self) -> None:
-        """Sets and reads until it is cancelled."""
+        """Alternates between setting and reading labels until the task is cancelled."""
         while True:
             await self._set()
             await asyncio.sleep(self._every_s)
             await self._read()
 
     async def read_finally(self) -> None:
-        """Reads once more, as soon as a node can answer."""
+        """Reads the labels one last time, retrying until a node responds or the timeout expires."""
         loop = asyncio.get_running_loop()
         end = loop.time() + READ_AT_LAST_S
         while self._is_there and not await self._read():
@@ -85,6 +85,6 @@ class LabelOperator:
         return found is not None
 
     def _somebody(self) -> int | None:
-        """A running node, which may answer."""
+        """Returns the number of a random running node, or None if all nodes are down."""
         numbers = [node.number for node in self._cluster.nodes.values() if node.is_running]
         return self._rng.choice(numbers) if numbers else None

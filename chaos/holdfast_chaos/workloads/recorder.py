@@ -15,7 +15,7 @@ from holdfast_chaos.history.record import Event, Type
 from holdfast_chaos.history.record_file import RecordFile
 
 HARNESS = 0
-"""The process of notes: the harness itself."""
+"""The process number used for notes, which stands for the harness itself."""
 
 
 class Recorder:
@@ -27,7 +27,7 @@ class Recorder:
         self.counts: Counter[Ending] = Counter()
 
     def now_ns(self) -> int:
-        """Nanoseconds since the start of the record."""
+        """Returns the nanoseconds since the start of the record."""
         return int(1e9 * (system.monotonic() - self._begun))
 
     @property
@@ -44,7 +44,7 @@ class Recorder:
         return event
 
     def note(self, f: str, value: Any = None, **facts: Any) -> None:
-        """Writes a note."""
+        """Writes a note event on behalf of the harness."""
         self.write(HARNESS, Type.NOTE, f, value=value, **facts)
 
     def __repr__(self) -> str:

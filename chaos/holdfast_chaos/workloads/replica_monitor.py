@@ -1,4 +1,4 @@
-"""Notes the state of all replicas, during a run and at its end.
+"""Records the state of all replicas, during a run and at its end.
 
 The notes: `leader` when a node is first seen as leader of a term; `digest` of every replica at intervals, and
 with `final` when all replicas of each group have reached the same index; `entry` and `durable` for the
@@ -27,13 +27,16 @@ from holdfast_chaos.workloads.recorder import Recorder
 
 POLL_S: Final = 0.2
 DIGEST_EVERY: Final = 10
-"""Polls between two notes of digests."""
+"""The number of polls between two recordings of the digests."""
 SETTLE_S: Final = 20.0
 WELL_WITHIN_S: Final = 90.0
-"""Includes plans of the planner itself, such as replacing a node that lost its disk."""
+"""The time that the cluster gets to become healthy again.
+
+It includes the planner's own plans, such as replacing a node that lost its disk.
+"""
 AGAIN_S: Final = 1.0
 ENTRIES_MAX: Final = 300
-"""Limit per node and group, to keep the record readable."""
+"""The limit on recorded log entries per node and group, which keeps the record readable."""
 
 
 class ReplicaMonitor:
@@ -46,7 +49,7 @@ class ReplicaMonitor:
         self._terms: set[tuple[int, int, int]] = set()
 
     async def run(self) -> None:
-        """Polls until it is cancelled."""
+        """Records new leaders and periodic digests until the task is cancelled."""
         poll_replicas = 0
         while True:
             poll_replicas += 1
@@ -58,7 +61,10 @@ class ReplicaMonitor:
             await asyncio.sleep(self._poll_s)
 
     async def _trusted(self, replicas: tuple[Replica, ...]) -> tuple[Replica, ...]:
-        """Release 0.2.0 reports the digest of an emptied state if it removes the replica during the call."""
+        """Filters out the replicas that a node on an earlier release has just removed.
+
+        Release 0.2.0 reports the digest of an emptied state if it removes the replica during the call.
+        """
         released = {node.id for node in self._cluster.nodes.values() if node.release}
         if not released:
             return replicas
@@ -86,7 +92,7 @@ class ReplicaMonitor:
                 )
 
     async def settle(self) -> None:
-        """Waits until the replicas of each group reach one index, or the time is up; notes their digests."""
+        """Waits up to `SETTLE_S` for each group's replicas to converge, then records their digests."""
         loop = asyncio.get_running_loop()
         end = loop.time() + SETTLE_S
         while True:
@@ -98,7 +104,7 @@ class ReplicaMonitor:
         self._note_digests(replicas, final=True)
 
     async def note_health(self) -> None:
-        """Notes what is still wrong with the cluster after the time that it may need to recover."""
+        """Waits for the cluster to become healthy, and records any problems that remain."""
         loop = asyncio.get_running_loop()
         end = loop.time() + WELL_WITHIN_S
         while True:
@@ -118,7 +124,7 @@ class ReplicaMonitor:
             return [*found, f"its plans or its map are not available: {problem}"]
 
     async def complaints(self) -> list[str]:
-        """What `holdfast cluster check` finds wrong."""
+        """Returns the problems that `holdfast cluster check` reports."""
         endpoints = ("--endpoints", self._cluster.endpoints)
         status, out = await run_cli("cluster", "check", *endpoints, "-o", "json")
         answer = out.decode(errors="replace").strip()
@@ -128,9 +134,9 @@ class ReplicaMonitor:
         return [text for row in rows for text in row["complaints"]]
 
     async def note_logs(self) -> None:
-        """Notes the terms and committed entries in every node's WAL, also of nodes that are not running.
+        """Records the terms and committed entries in every node's WAL, even if the node is down.
 
-        Only the last entries are noted, and the first ones that differ between nodes.
+        Only the last entries are recorded, along with the first ones that differ between nodes.
         """
         committed = {(r.node, r.group): r.commit_index for r in await self._cluster.admin.all_replicas()}
         logs: dict[int, dict[int, list[Entry]]] = {}  # group -> node -> committed entries
@@ -152,7 +158,7 @@ class ReplicaMonitor:
                         self._recorder.note("entry", asdict(entry), node=node_id, group=group)
 
     async def _note_frozen(self) -> None:
-        """Notes what the disks held whenever the nemesis `freeze` stopped all nodes."""
+        """Records what the disks held each time that the `freeze` nemesis stopped all nodes."""
         for number in self._cluster.frozen:
             folder = self._cluster.home / FROZEN / str(number)
             disks = {disk.name: await _figures(disk) for disk in folder.iterdir()}
@@ -160,7 +166,10 @@ class ReplicaMonitor:
 
 
 async def _figures(disk: Path) -> dict[str, dict[str, Any]]:
-    """The extent of each group's log. Raises RuntimeError if unreadable, which must not count as empty."""
+    """Summarises each group's log in a copied WAL.
+
+    Raises RuntimeError if the WAL is unreadable, because that must not be mistaken for an empty one.
+    """
     dump = await wal_dump.dumped(disk)
     if not dump:
         raise RuntimeError(f"`holdfast wal dump` cannot read the WAL in {disk}")
@@ -182,7 +191,7 @@ def _of_placement(replica: Replica) -> dict[str, bool]:
 
 
 def _differing(logs: Iterable[Sequence[Entry]]) -> list[int]:
-    """The indexes at which the logs have different entries."""
+    """Returns the indexes at which the logs have different entries."""
     entries_at: dict[int, set[Entry]] = {}
     for entry in chain.from_iterable(logs):
         entries_at.setdefault(entry.index, set()).add(entry)

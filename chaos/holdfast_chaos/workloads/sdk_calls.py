@@ -26,7 +26,10 @@ Facts = dict[str, Any]
 
 
 class Calls:
-    """The calls of one client. groups_stand: shards never change, so the map shows which group answered."""
+    """Translates workload requests into calls of one SDK client.
+
+    If `groups_are_fixed` is true, shards never change, so the map shows which group responded.
+    """
 
     def __init__(self, client: holdfast.Client, *, groups_are_fixed: bool) -> None:
         self._client = client
@@ -196,7 +199,7 @@ _DO: Final[dict[str, Callable[[Calls, Event], Awaitable[Facts]]]] = {
 
 
 def _freshness(request: Event) -> Facts:
-    """The consistency level of a read, as arguments of the SDK."""
+    """Returns the SDK keyword arguments for the consistency level of a read."""
     level = holdfast.Level[request.level or "LINEARIZABLE"]
     return {
         "level": level,

@@ -9,18 +9,21 @@ from holdfast._shared import system
 
 
 def now_ms() -> float:
-    """The clock of all observations."""
+    """Returns the wall-clock time in milliseconds, which all observations use."""
     return 1000 * system.wall()
 
 
 def is_wanted() -> bool:
-    """False once the task was cancelled. A call of grpc.aio that ends just then hides the cancellation."""
+    """Returns False once the current task has been cancelled.
+
+    Loops need this check because a grpc.aio call that ends at that very moment swallows the cancellation.
+    """
     task = asyncio.current_task()
     return task is None or not task.cancelling()
 
 
 async def cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
-    """Raises what a task has failed with."""
+    """Cancels the tasks, waits for them, and re-raises the first error that any of them had."""
     for task in tasks:
         task.cancel()
     for ended in await asyncio.gather(*tasks, return_exceptions=True):

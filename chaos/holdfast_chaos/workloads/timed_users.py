@@ -1,4 +1,4 @@
-"""Users that depend on time, beside the other clients of a run: they follow keys to their end and hold locks.
+"""Additional users for the `ttl` workload, which follow keys until they expire and hold locks.
 
 Reads are aimed at the two moments that `checkers/ttl.py` judges, so few operations prove much. The first part
 of the key space is quiet, with one key at a time: steady writes would correct a replica's wrong idea of the
@@ -27,10 +27,13 @@ from holdfast_chaos.workloads.recorder import Recorder
 PREFIX: Final = PREFIXES["ttl"]
 BUSY_PARTS: Final = [part for part in range(PARTS) if part != QUIET_PART]
 FOLLOWED: Final = [QUIET_PART, *BUSY_PARTS * 3]
-"""The part of each key that is followed at a time."""
+"""The part of the key space for each of the keys that are followed concurrently."""
 QUIET_TTLS_MS: Final = (1000, 2000, 3000)
 LASTING: Final = 300
-"""Keys that never expire, after the quiet ones. Being most, they make a split set the quiet part apart."""
+"""The number of non-expiring keys that sort after the quiet keys.
+
+They make up most of the shard, so a split in the middle separates the quiet keys from the rest.
+"""
 FIRST_PROCESS: Final = 1_000_000
 TOUCHED, NOT_RENEWED = 0.3, 0.4
 """The shares of keys that get a touch at their deadline, and of holds whose renewals are lost."""
@@ -38,7 +41,7 @@ LOOK_EVERY_S: Final = 0.02
 
 
 class TimedUsers:
-    """See the module docstring."""
+    """Two clients that probe keys around their expiry time and compete for locks."""
 
     def __init__(self, endpoints: str, recorder: Recorder, rng: random.Random) -> None:
         self._recorder, self._rng = recorder, rng
@@ -59,7 +62,7 @@ class TimedUsers:
         ]
 
     async def run(self) -> None:
-        """Works until it is cancelled."""
+        """Follows keys and competes for locks until the task is cancelled."""
         try:
             await self._open()
             async with asyncio.TaskGroup() as tasks:
@@ -107,7 +110,7 @@ class TimedUsers:
         await self._read(hand, key, gone_s + 0.002)  # a timer can be a millisecond early
 
     async def _write(self, hand: int, write: Request, at_s: float) -> tuple[float, float]:
-        """Returns until when the key must exist, and from when it must be gone."""
+        """Sends a write at `at_s`, and returns the earliest and latest time that the key may expire."""
         await asyncio.sleep(at_s - self._recorder.now_s)
         sent_s, ttl_s = self._recorder.now_s, (write.ttl_ms or 0) / 1000
         await self._call(self._writer, write, hand)
@@ -118,7 +121,7 @@ class TimedUsers:
         await self._call(self._reader, self._requests.current_read(key), hand)
 
     async def _call(self, client: WorkloadClient, request: Request, hand: int) -> None:
-        """The end of the run does not cancel it, because it would count as a failed call."""
+        """Executes a request, shielded so that the end of the run does not make it a failed call."""
         self._calls.add(call := asyncio.create_task(client.execute(request, hand)))
         call.add_done_callback(self._calls.discard)
         await asyncio.shield(call)
@@ -134,7 +137,10 @@ class TimedUsers:
                     await self._hold(client.slot, name, lease)
 
     async def _hold(self, client: int, name: str, lease: Lease) -> None:
-        """Each moment is taken before `is_held` is asked, so the noted hold is never too long."""
+        """Holds a lease for a random time, and records the period in which it was certainly held.
+
+        Each timestamp is taken before `is_held` is checked, so the recorded period is never too long.
+        """
         from_ns = now_ns = self._recorder.now_ns()
         until_ns, seconds = None, self._rng.uniform(0.1, 2.0)
         if self._rng.random() < NOT_RENEWED:  # as if only this holder were cut off

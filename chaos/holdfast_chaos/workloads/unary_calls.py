@@ -37,7 +37,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
 ATTEMPTS: Final = 2
-"""Of a call that may be repeated. Each gets an equal share of its time."""
+"""The number of attempts for a call that may be retried. They share its timeout equally."""
 CONNECT_PAUSE_S: Final = 0.02
 CHANNEL_OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 50),  # the default of 1 s is longer than an election
@@ -56,7 +56,10 @@ async def connect(
     new_channel: NewChannel | None = None,
     **_: Any,
 ) -> holdfast.Client:
-    """As `holdfast.connect`. The client has no watches. new_channel: by default, grpcio makes them."""
+    """Creates a client like `holdfast.connect`, but one that uses unary calls and has no watches.
+
+    `new_channel` opens the channel to an address, and uses grpcio by default.
+    """
     backend: Any = UnaryBackend(endpoints, new_channel)
     watches: Any = SimpleNamespace(close=lambda: None)
     client = holdfast.Client(backend, watches, timeout_s=timeout_s)
@@ -66,7 +69,7 @@ async def connect(
 
 
 class UnaryBackend:
-    """Replaces the SDK's session. It knows no shards."""
+    """A replacement for the SDK's session that sends each operation to any node, without a shard map."""
 
     map: Final = ShardMap(0, ())
 
@@ -77,12 +80,12 @@ class UnaryBackend:
         self._channels = [new_channel(address) for address in endpoints.split(",")]
         self._session = system.random_bytes(16)
         self._writes = itertools.count(1)
-        self._ahead_ms = 0.0  # the cluster's clock, against the wall clock
+        self._ahead_ms = 0.0  # how far the cluster's clock is ahead of the wall clock
 
     def submit(
         self, namespace: str, _: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float, **__: bool
     ) -> asyncio.Future[tuple[pb.Result, Served]]:
-        """See `Session.submit`."""
+        """Sends an operation as a unary call and returns a future for its result, like `Session.submit`."""
         operation = pb.Operation.FromString(wire.encoded(kind))
         operation.key = key
         request = request_of(namespace, operation)
@@ -120,9 +123,10 @@ class UnaryBackend:
         raise problem if problem.outcome is None else problem.under(outcome)
 
     async def _any_node(self, deadline: float) -> Any:
-        """The stub of a connected node, as gRPC's round robin chooses it. None: there is none in time.
+        """Returns the stub of a random connected node, or None if none connects before the deadline.
 
-        A write to a dead node would only add an unknown outcome, which weakens the checkers.
+        Like gRPC's round robin, it skips disconnected nodes. A write to a dead node would only add an unknown
+        outcome, which weakens the checkers.
         """
         while system.monotonic() < deadline:
             if ready := [c for c in self._channels if c.get_state(True) is grpc.ChannelConnectivity.READY]:
@@ -138,13 +142,12 @@ class UnaryBackend:
         return kind(Level(header.level or Level.LINEARIZABLE), header.node, header.applied_index, age_ms)
 
     async def close(self) -> None:
-        """Closes the connections."""
         for channel in self._channels:
             await channel.close(None)
 
 
 def grpcio_channel(address: str, credentials: Credentials | None) -> grpc.aio.Channel:
-    """One of grpcio, as users of stubs have. The SDK's own channels cannot be told to connect."""
+    """Opens a grpcio channel, as users of stubs do. The SDK's own channels cannot be told to connect."""
     if credentials is None:
         return grpc.aio.insecure_channel(address, CHANNEL_OPTIONS)
     ca, cert, key, _ = credentials.pem
@@ -152,7 +155,7 @@ def grpcio_channel(address: str, credentials: Credentials | None) -> grpc.aio.Ch
 
 
 def request_of(namespace: str, operation: pb.Operation) -> Any:
-    """The request of the unary method that carries an operation."""
+    """Builds the unary request that carries an operation."""
     kind = operation.WhichOneof("kind") or ""
     method = kind.title().replace("_", "")
     key = pb.Key(namespace=namespace)
@@ -163,7 +166,7 @@ def request_of(namespace: str, operation: pb.Operation) -> Any:
 
 
 def result_of(request: Any, response: Any) -> pb.Result:
-    """A response in the form in which a stream has it."""
+    """Converts a unary response to the result that a stream would deliver."""
     if isinstance(response, pb.GetResponse):
         item = response.item
         value = item.value if response.found else None

@@ -23,14 +23,17 @@ from holdfast_chaos.workloads.recorder import Recorder
 PREFIX: Final = "w/"
 IDLE_S: Final = 0.3
 STUCK_AFTER_S: Final = 30.0
-"""A watch on a healed cluster that shows nothing for this long is stuck."""
+"""The time without progress after which a watch on a healed cluster counts as stuck."""
 MARKED_AGAIN_MAX: Final = 100
-"""Each mark lets the watch advance, so their number is limited in case that the groups never agree."""
+"""The maximum number of times that the marker keys are rewritten.
+
+Each marker makes the watch advance, so a limit is needed in case the groups never match.
+"""
 AGAIN_S: Final = 0.2
 
 
 class Watcher:
-    """One watcher."""
+    """Follows the watched range and records its events, closing and resuming the watch at random."""
 
     def __init__(self, name: str, client: holdfast.Client, recorder: Recorder, rng: random.Random) -> None:
         self.name = name
@@ -42,7 +45,7 @@ class Watcher:
         self._marked: dict[tuple[bytes, bytes], tuple[int, int]] = {}
 
     async def run(self) -> None:
-        """Watches until it is cancelled, or until its history is gone."""
+        """Records the watch's events until the task is cancelled or the history has been compacted."""
         end = PREFIX[:-1] + chr(ord(PREFIX[-1]) + 1)
         self._note("watch-open", start=PREFIX, end=end)
         points: Sequence[WatchPoint] = ()
@@ -98,7 +101,7 @@ class Watcher:
         self._pending = left
 
     def _mark(self, watch: holdfast.Watch) -> None:
-        """Notes the progress that an idle watch claims."""
+        """Records the progress that an idle watch claims."""
         self._flush(watch)
         for point in watch.points if not self._pending else ():
             name, place = (point.start, point.end), (point.group, point.revision)
@@ -121,13 +124,13 @@ class Watcher:
 
 
 Marked = Callable[[], Awaitable[Mapping[int, int]]]
-"""Writes a key into every watched shard; returns the revisions by group."""
+"""A function that writes a key into every watched shard and returns the revisions by group."""
 
 
 async def note_changes(
     client: holdfast.Client, beginning: Sequence[WatchPoint], marked: Marked, recorder: Recorder
 ) -> int:
-    """Notes every change in the watched range since `beginning`; returns their number.
+    """Records every change in the watched range since `beginning`, and returns how many there were.
 
     The list is complete when the watch has passed, in every shard, a write that came after all others. If
     shards change in the meantime, new writes are made. Raises HoldfastError, or TimeoutError if the watch
@@ -164,7 +167,7 @@ async def note_changes(
 
 
 def _passed(points: Sequence[WatchPoint], until: Mapping[int, int]) -> bool:
-    """Whether a watch has passed these revisions of these groups, and covers no other groups."""
+    """Returns whether a watch covers exactly these groups and has reached their revisions."""
     is_there = {point.group for point in points} == set(until)
     return is_there and all(point.revision >= until[point.group] for point in points)
 

@@ -1,4 +1,4 @@
-"""The clients of a write-behind run. They note what they see; `judge.py` decides.
+"""The clients of a write-behind run, which record what they see for `judge.py`.
 
 Every key begins with a slot, and shards are cut only between slots. Most keys are written once or a few
 times, so that no later write hides a lost one. A few are written all the time, so that an old page of a
@@ -28,14 +28,18 @@ SLOTS: Final = [f"{number:02}" for number in range(16)]
 CLIENTS: Final = 3
 WRITERS, HOT_WRITERS, READERS = 32, 8, 16
 WAITS_MAX: Final = 32
-"""Under way at a time."""
+"""The maximum number of concurrent waits for a write to reach the database."""
 PATIENT_S: Final = 60.0
-"""Longer than a fault, so that few outcomes are unknown."""
+"""The timeout of each call. It is longer than a fault, so that few outcomes are unknown."""
 _DEPARTURES: Final = {EventKind.EXPIRED: "expired", EventKind.EVICTED: "evicted"}
 
 
 class Callers:
-    """See the module docstring. rate: writes a second without `Cached`, if all were answered at once."""
+    """The writers, the cache readers and the watch of a write-behind run.
+
+    `rate` is the number of writes per second, not counting those through `Cached`, if every response were
+    immediate.
+    """
 
     def __init__(self, database: Database, seen: Observed, rng: random.Random, rate: float) -> None:
         self._database, self._seen, self._rng = database, seen, rng
@@ -80,7 +84,10 @@ class Callers:
         return not self._is_ending
 
     async def _noted(self, key: str, value: str | None, call: Coroutine[Any, Any, object]) -> bool:
-        """Makes a write. False: it has failed, and the key must not be written again."""
+        """Performs and records a write.
+
+        Returns False if it failed, in which case the key must not be written again.
+        """
         writes = self._seen.writes[key]
         writes.append(Write(value, now_ms()))
         try:
@@ -109,7 +116,7 @@ class Callers:
                 key = self._new_key()
 
     async def _write(self, client: holdfast.Client, key: str) -> bool:
-        """A put or a removal. Some are followed by a wait, or by an invalidation."""
+        """Puts or removes a key, and sometimes follows that with a wait or an invalidation."""
         rng, value = self._rng, None if self._rng.random() < 0.15 else str(next(self._numbers))
         ttl_ms = rng.choice((None, None, 50, 500))
         call = (
@@ -128,7 +135,7 @@ class Callers:
         return True
 
     async def _wait(self, client: holdfast.Client, key: str, position: int) -> None:
-        """The key's writer keeps writing."""
+        """Waits for a write to reach the database and records the time, while the writer continues."""
         try:
             await client.changes.wait(PREFIX + key)
         except HoldfastError as problem:
@@ -147,7 +154,10 @@ class Callers:
         return None if row is None else int(row)
 
     async def _use_cache(self, cache: Cached[str, int]) -> None:
-        """After an invalidation, only the queue may have the value."""
+        """Keeps writing keys through `Cached` and reading them back, usually after an invalidation.
+
+        After an invalidation, the change queue may be the only place that has the value.
+        """
         key = self._new_key()
         while await self._goes_on():
             number = None if self._rng.random() < 0.15 else next(self._numbers)
@@ -166,7 +176,7 @@ class Callers:
                 key = self._new_key()
 
     async def _watch(self, client: holdfast.Client) -> None:
-        """Counts expiries and evictions. It may miss some."""
+        """Records the expiries and evictions that a watch shows, which may not be all of them."""
         while is_wanted():
             with suppress(HoldfastError):
                 async with client.watch(prefix=PREFIX, keys_only=True) as watch:

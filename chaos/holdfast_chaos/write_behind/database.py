@@ -37,7 +37,10 @@ _SETTINGS: Final = "-c track_commit_timestamp=on"
 
 
 class Database:
-    """See the module docstring. Queries block, and raise SQLAlchemyError."""
+    """Injects faults into a PostgreSQL server and reads the job's table and its history.
+
+    Queries block, and raise SQLAlchemyError if they fail.
+    """
 
     def __init__(self, server: Postgres) -> None:
         self.url = server.url
@@ -46,7 +49,7 @@ class Database:
         self._engine = sql.create_engine(server.url, pool_pre_ping=True, connect_args={"connect_timeout": 5})
 
     def create(self) -> None:
-        """Makes the table and its history."""
+        """Creates the job's table, the history table, and the trigger that fills the history."""
         self.restart()
         with self._engine.begin() as connection:
             connection.exec_driver_sql(_SCHEMA)
@@ -54,7 +57,7 @@ class Database:
     # ---- faults ----
 
     def start(self) -> None:
-        """Returns when the server has recovered."""
+        """Starts the server and waits until it has recovered."""
         self._server.start(_SETTINGS)
 
     def restart(self) -> None:
@@ -64,7 +67,7 @@ class Database:
         self.start()
 
     def pause(self) -> None:
-        """Stops the server first, so that it starts no further process, and then its children."""
+        """Pauses the main server process, so that it cannot fork any more, and then its children."""
         server = self._server.pid
         os.kill(server, signal.SIGSTOP)
         self._paused = [server, *(pid for pid, parent in _parents().items() if parent == server)]
@@ -95,21 +98,21 @@ class Database:
             return list(connection.execute(sql.text(text), values))
 
     def row(self, key: str) -> str | None:
-        """The value of a key."""
+        """Returns the value in a key's row, or None if there is no such row."""
         found = self._query(f"SELECT value FROM {TABLE} WHERE key = :key", key=key)  # noqa: S608 - a constant
         return found[0].value.strip() if found else None
 
     def rows(self) -> dict[str, str]:
-        """The whole table."""
+        """Returns the value of every row in the table, by key."""
         # TABLE is a constant.
         return {key: value.strip() for key, value in self._query(f"SELECT * FROM {TABLE}")}  # noqa: S608
 
     def progress(self) -> int:
-        """A number that grows with each committed change."""
+        """Returns a number that grows with each committed change."""
         return int(self._query("SELECT coalesce(max(number), 0) FROM history")[0][0])
 
     def commits(self) -> dict[str, list[Commit]]:
-        """The history. The lock of a row orders the changes of its key."""
+        """Returns the committed changes of each key in order, which the row's lock guarantees."""
         found = defaultdict(list)
         for key, value, at in self._query(
             "SELECT key, value, pg_xact_commit_timestamp(xmin) FROM history ORDER BY number"
@@ -118,13 +121,13 @@ class Database:
         return dict(found)
 
     def close(self) -> None:
-        """Leaves the server in a state in which it can be stopped."""
+        """Resumes the server, so that it can be stopped, and closes the connections."""
         self.resume()
         self._engine.dispose()
 
 
 def _parents() -> dict[int, int]:
-    """The parent of each process that has not ended."""
+    """Maps the id of each live process to the id of its parent."""
     found = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # it has just ended

@@ -1,4 +1,4 @@
-"""Judges write-behind by the callers' records and the database's history of its table. Pure."""
+"""Checks write-behind by comparing the callers' records with the table's history, without I/O."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ NEEDED: Final = (
     "waits",
     "loads",
 )
-"""A run in which one of these figures is 0 is void."""
+"""The stats that must be above zero, or the run is void."""
 
 
 class Commit(NamedTuple):
-    """A committed change of a row. value: None if the row was deleted."""
+    """A committed change to a row. `value` is None if the row was deleted."""
 
     value: str | None
     at_ms: float
 
 
 class Wait(NamedTuple):
-    """A caller was told at `ended_ms` that the write at this position of its key is in the database."""
+    """A completed wait, which confirmed that the key's write at `position` was in the database."""
 
     key: str
     position: int
@@ -48,7 +48,7 @@ class Read(NamedTuple):
 
 
 class Departure(NamedTuple):
-    """A watch reported that the cluster has dropped a key. how: `expired` or `evicted`."""
+    """A key that the cluster dropped, as reported by a watch. `how` is "expired" or "evicted"."""
 
     key: str
     how: str
@@ -57,13 +57,13 @@ class Departure(NamedTuple):
 
 @dataclass
 class Observed:
-    """What the callers, the harness and the database saw.
+    """The observations of the callers, the harness and the database during one run.
 
     Attributes:
-        commits: of each row, in their order.
-        rows: the table after the queue was empty; None: the run did not get so far.
-        counts: faults, plans and calls that took effect, by name.
-        failures: steps of the run that did not succeed.
+        commits: The committed changes of each row, in order.
+        rows: The content of the table once the queue was empty, or None if the run did not get that far.
+        counts: The number of faults, plans and calls that took effect, by name.
+        failures: The steps of the run that failed.
     """
 
     writes: dict[str, list[Write]] = field(default_factory=lambda: defaultdict(list))
@@ -76,13 +76,13 @@ class Observed:
     failures: list[str] = field(default_factory=list)
 
     def is_stored(self, key: str, position: int, at_ms: float) -> bool:
-        """Whether the key's row showed this write or a later one at a time."""
+        """Returns whether the key's row held the write at `position`, or a later one, at `at_ms`."""
         committed = [commit.value for commit in self.commits.get(key, ()) if commit.at_ms <= at_ms]
         return source_of(self.writes[key], committed[-1] if committed else None, position, at_ms) is not None
 
 
 def judge(seen: Observed) -> CheckResult:
-    """The verdict of a run, with its figures."""
+    """Checks the observations of a write-behind run, and returns the verdict with its stats."""
     figures = figures_of(seen)
     missing = [
         Finding("too little", f"no {name.replace('_', ' ')}") for name in NEEDED if not figures.get(name)
@@ -110,7 +110,7 @@ def _findings(seen: Observed) -> Iterator[Finding]:
 
 
 def _of_history(key: str, writes: Sequence[Write], commits: Sequence[Commit]) -> Iterator[Finding]:
-    """The row must go through some of the key's writes, in their order."""
+    """Checks that the commits of a row follow the order of the key's writes, possibly skipping some."""
     reached, before = 0, None
     for value, at_ms in commits:
         source = source_of(writes, value, reached, at_ms)
@@ -126,7 +126,7 @@ def _of_history(key: str, writes: Sequence[Write], commits: Sequence[Commit]) ->
 
 
 def figures_of(seen: Observed) -> dict[str, int]:
-    """How often each thing has happened."""
+    """Counts the writes, waits, commits, expiries and other events of a run."""
     writes = [write for own in seen.writes.values() for write in own]
     commits = [commit for own in seen.commits.values() for commit in own]
     figures = seen.counts + Counter(

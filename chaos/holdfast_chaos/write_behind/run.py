@@ -36,17 +36,23 @@ NAMESPACE, JOB = "default", "rows"
 WORKERS: Final = 2
 SHARDS_MAX: Final = 6
 LEASE_S: Final = 5.0
-"""Of a job. A worker that is paused for longer loses it."""
+"""The duration of a job's lease. A worker that is paused for longer loses the job."""
 STALL_S_MAX: Final = 90.0
-"""A job that stores nothing for this long has failed."""
+"""The time without a stored row after which the job counts as failed."""
 RESHAPE_EVERY_S: Final = 2.0
 STALLS_MAX: Final = 10
 DEPARTURES_MIN: Final = 5
-"""More than the verdict needs, because a key that is written again no longer counts."""
+"""The number of keys that must expire, and that must be evicted, before their rows are stored.
+
+This is more than the verdict needs, because a key no longer counts once it is written again.
+"""
 
 
 class Options(NamedTuple):
-    """program, worker_program: Python arguments that run a node, and the command line of a worker."""
+    """The options of a write-behind run.
+
+    `program` and `worker_program` are the Python arguments that run a node and a worker's command line.
+    """
 
     seed: int
     faults: int
@@ -56,7 +62,10 @@ class Options(NamedTuple):
 
 
 async def run(options: Options, folder: Path, say: Callable[[str], None]) -> Observed:
-    """The logs and `faults.jsonl` are written to `folder` as it goes."""
+    """Performs a write-behind run and returns the observations.
+
+    The logs and `faults.jsonl` are written to `folder` as the run proceeds.
+    """
     seen = Observed()
     async with AsyncExitStack() as stack:
         database = Database(stack.enter_context(Postgres()))
@@ -121,7 +130,10 @@ class _Run:
         self._seen.rows = await asyncio.to_thread(self._database.rows)
 
     async def _prepare(self) -> None:
-        """The namespace holds the keys of about a second, so it evicts keys that wait for the database."""
+        """Creates the job, and limits the namespace so that it evicts keys that are not yet stored.
+
+        The limit holds about one second's worth of keys.
+        """
         await self._cluster.admin.pause_planner()
         keys = max(SHARDS_MAX * 4, int(self._options.rate / 4))
         for words in (
@@ -133,7 +145,11 @@ class _Run:
     # ---- faults ----
 
     async def _inject_faults(self) -> None:
-        """The slower lanes have fewer faults, but at least a kill and a pause in a run of six."""
+        """Injects faults into the workers, the database and the nodes concurrently.
+
+        The slower lanes get fewer faults, but with six faults in total, each gets at least one kill and one
+        pause.
+        """
         faults = self._options.faults
         of_workers, of_database = max(faults // 4, min(2, faults // 3)), faults // 3
         async with asyncio.TaskGroup() as lanes:
@@ -184,7 +200,10 @@ class _Run:
             file.write(json.dumps({"fault": what, "began_ms": began_ms, "ended_ms": now_ms()}) + "\n")
 
     async def _fail_worker(self, rng: random.Random, is_kill: bool) -> str:
-        """Hits the one that holds the job. Most pauses last until the other has stored newer rows."""
+        """Kills or pauses the worker that holds the job.
+
+        Most pauses last until the other worker has stored newer rows.
+        """
         worker = await self._holder()
         if is_kill:
             await _restart(worker, rng.uniform(0, 1))
@@ -196,7 +215,10 @@ class _Run:
         return f"worker {worker.number}"
 
     async def _catch_with_a_page(self, worker: WorkerProcess) -> None:
-        """Pauses it while it waits for the database to begin a transaction. Only the fence stops that one."""
+        """Pauses a worker while it is waiting for the database to begin a transaction.
+
+        Only the fence can then stop that transaction.
+        """
         async with self._database_fault:
             await self._rows_are_stored()
             self._database.pause()
@@ -265,7 +287,7 @@ class _Run:
                 self._seen.counts[kind] += (await admin.wait_for_plan(plan)).phase == "done"
 
     async def _reshaped(self) -> None:
-        """The faults of a short run may end before it has had both."""
+        """Waits for at least one split and one merge, since a short run's faults may end before that."""
         counts = self._seen.counts
         await eventually(lambda: bool(counts["splits"] and counts["merges"]), "a split and a merge")
 
@@ -285,7 +307,10 @@ class _Run:
         await eventually(has_grown, "the job stores rows", STALL_S_MAX)
 
     async def _queue_is_empty(self) -> None:
-        """A round through all keys finds nothing. It confirms nothing, so it does not disturb the job."""
+        """Waits until a pass over all keys finds no queued change.
+
+        It confirms nothing, so it does not disturb the job.
+        """
         async with asyncio.timeout(STALL_S_MAX):
             (consumer,), start = await self._client.changes.list(), b""
             while True:
@@ -297,7 +322,7 @@ class _Run:
 
 
 def _check_alive(process: NodeProcess) -> None:
-    """The harness ends processes only by SIGKILL."""
+    """Raises NodeEndedError if a process exited other than by SIGKILL, which the harness uses."""
     if process.status not in (None, -signal.SIGKILL):
         last = process.log_tail().strip().rpartition("\n")[2]
         raise NodeEndedError(f"{process.role} {process.number} ended by itself: {last}")

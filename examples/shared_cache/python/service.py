@@ -27,7 +27,7 @@ def update(device: int, mode: str) -> None:
 
 
 class Handler(web.RequestHandler):
-    """Both routes."""
+    """Reads a device through the cache, and updates its mode."""
 
     async def get(self, device: str) -> None:
         found = await self.settings["devices"].get(int(device))

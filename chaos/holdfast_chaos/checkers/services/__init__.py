@@ -1,1 +1,1 @@
-"""Checkers of the features above the keys: caches in front of a database, and device documents."""
+"""Checkers for features built on top of keys, such as caches and device documents."""

@@ -34,7 +34,10 @@ STALL_S: Final = 45
 
 
 def merge(target: Any, patch: Any) -> Any:
-    """RFC 7396. The harness has its own, so that it does not share a mistake with the product."""
+    """Applies a JSON merge patch (RFC 7396).
+
+    The harness has its own implementation, so that it cannot share a bug with the product.
+    """
     if not isinstance(patch, dict):
         return patch
     before = target if isinstance(target, dict) else {}
@@ -57,7 +60,7 @@ def _at(value: Any, path: tuple[str, ...]) -> Any:
 
 
 def check(notes: Iterable[Event]) -> CheckResult:
-    """Checks each device."""
+    """Checks the updates, syncs, watches and reports of each device."""
     by_device: dict[str, list[Event]] = defaultdict(list)
     for note in notes:
         if note.f in (UPDATE, CHANGES, IDLE, READ):

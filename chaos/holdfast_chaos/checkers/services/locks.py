@@ -1,4 +1,4 @@
-"""Locks: none has two holders at a time, by the recorder's monotonic clock.
+"""Checks that no lock has two holders at once, according to the recorder's monotonic clock.
 
 A hold lasts from the first to the last moment at which `lease.is_held` was certainly true. Rules:
 - *two holders*: two holds of a lock overlap. This is not judged while a majority of clocks may be wrong;
@@ -24,7 +24,10 @@ TTL_MS: Final = 1000
 
 
 def check(notes: Iterable[Event], clocks: Clocks | None = None) -> CheckResult:
-    """Checks each hold against the earlier ones of its lock. clocks: None: all were right."""
+    """Checks each hold of a lock against the earlier holds.
+
+    If `clocks` is None, all clocks are assumed to have been correct.
+    """
     locks: dict[str, list[dict[str, Any]]] = defaultdict(list)
     for note in notes:
         if note.f == HELD:

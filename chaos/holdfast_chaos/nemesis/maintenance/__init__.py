@@ -1,1 +1,1 @@
-"""Planned work of an operator, which no caller should notice. It takes as long as its steps do."""
+"""Nemeses for planned maintenance, which no caller should notice. Each lasts as long as its steps take."""

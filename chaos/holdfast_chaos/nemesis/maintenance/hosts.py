@@ -1,4 +1,4 @@
-"""Work on hosts: new certificates, a new CA, a new address. No other fault may run at the same time."""
+"""Host maintenance: new certificates, a new CA, or a new address. No other fault may run at the same time."""
 
 from __future__ import annotations
 

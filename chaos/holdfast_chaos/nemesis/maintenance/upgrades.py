@@ -22,12 +22,12 @@ from holdfast_chaos.nemesis.kills import restarted_after
 
 
 async def upgrade(fault: FaultContext) -> None:
-    """Replaces one node after another with the program of this checkout."""
+    """Upgrades the nodes one at a time to the code in this checkout."""
     await _roll(fault, {}, "this checkout")
 
 
 async def downgrade(fault: FaultContext) -> None:
-    """Replaces one node after another with the program of the release."""
+    """Downgrades the nodes one at a time to the version given by --release."""
     await _roll(fault, fault.cluster.release, "the release")
 
 

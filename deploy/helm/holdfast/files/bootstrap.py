@@ -14,7 +14,10 @@ from cluster import NotYetError, log
 
 
 def has_earlier_volumes() -> bool:
-    """Whether a volume is a copy or is older than this installation. Release 0.5.0 kept no record."""
+    """Returns whether a seed's volume is a copy or is older than this installation.
+
+    This check is needed because release 0.5.0 kept no record.
+    """
     installed = cluster.get("configmaps", "holdfast-bootstrap")["metadata"]["creationTimestamp"]
     claims = [cluster.get("persistentvolumeclaims", f"data-{seed}") for seed in cluster.SEEDS]
     return any(
@@ -24,7 +27,7 @@ def has_earlier_volumes() -> bool:
 
 
 def bootstrap() -> bool:
-    """Returns whether it has run `cluster init`. Otherwise, a cluster exists or may have existed."""
+    """Runs `cluster init` unless a cluster exists or may have existed, and returns whether it did."""
     state = cluster.recorded("bootstrap")
     if state == "done" or has_earlier_volumes():
         return False
@@ -47,7 +50,10 @@ def bootstrap() -> bool:
 
 
 def main() -> None:
-    """Waits without a time limit, because volumes and machines can take long to arrive."""
+    """Bootstraps the cluster if it is new, and records that the bootstrap is done.
+
+    There is no timeout, because volumes and machines can take a long time to arrive.
+    """
     cluster.start()
     is_new = cluster.retry(bootstrap, math.inf)
     cluster.retry(lambda: cluster.record("bootstrap", "done"), math.inf)

@@ -41,7 +41,10 @@ def start() -> None:
 
 
 def retry(step: Callable[[], Any], wait_s: float) -> Any:
-    """Repeats a step until it returns, and logs why it waits. After wait_s, it raises the last error."""
+    """Retries a step while it raises NotYetError, and logs the reason.
+
+    After `wait_s`, it raises the last error.
+    """
     deadline = time.monotonic() + wait_s
     reason = ""
     while True:
@@ -89,7 +92,7 @@ def find(kind: str, name: str) -> dict:
 
 
 def get(kind: str, name: str) -> dict:
-    """Returns an object that has to exist."""
+    """Returns a Kubernetes object, or raises NotYetError if it does not exist."""
     found = find(kind, name)
     if not found:
         raise NotYetError(f"{kind}/{name} does not exist")
@@ -109,7 +112,7 @@ def record(key: str, value: str) -> None:
 
 
 def is_ready(pod: dict) -> bool:
-    """Whether a pod is ready and is not being deleted."""
+    """Returns whether a pod is ready and is not being deleted."""
     conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 

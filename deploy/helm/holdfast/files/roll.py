@@ -40,13 +40,16 @@ def require_available(status: dict, pods: dict[str, dict]) -> None:
 
 
 def is_bootstrapping() -> bool:
-    """Whether the bootstrap is at work. Pods become ready before it has given each shard all its replicas."""
+    """Returns whether the bootstrap Job is still at work.
+
+    Readiness does not show this, because pods become ready before every shard has all its replicas.
+    """
     is_active = cluster.find("jobs", "holdfast-bootstrap").get("status", {}).get("active")
     return bool(is_active) and cluster.recorded("bootstrap") != "done"
 
 
 def cordon(name: str) -> None:
-    """Raises NotYetError unless every shard can do without this pod."""
+    """Cordons a pod's nodes, or raises NotYetError if some shard cannot do without them."""
     nodes = cluster.nodes_of(name)
     if not nodes:
         return
@@ -108,12 +111,12 @@ def replace_next() -> bool:
 
 
 def is_running(pod: dict) -> bool:
-    """Whether a pod's nodes may be voting, which they can do without being ready."""
+    """Returns whether a pod's container is running, so that its nodes may vote even if not ready."""
     return "running" in cluster.container_status(pod).get("state", {})
 
 
 def rank(pod: dict) -> tuple[bool, bool]:
-    """Sorts pods by how much the cluster would miss them."""
+    """Returns a sort key that orders pods by how much the cluster would miss them."""
     return cluster.is_ready(pod), is_running(pod)
 
 
@@ -132,7 +135,7 @@ def assign_zones(label: str) -> None:
 
 
 def main() -> None:
-    """Exits with an error if one step takes longer than WAIT_S."""
+    """Replaces all outdated pods and assigns zones, failing if a step takes longer than WAIT_S."""
     cluster.start()
     wait_s = int(os.environ["WAIT_S"])
     try:
