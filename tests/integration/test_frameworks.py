@@ -1,4 +1,4 @@
-"""Runs the files of docs/guide/frameworks.md under real servers, and `make outages` in short."""
+"""Runs the files of docs/guide/caching.md under real servers, and `make outages` in short."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ from tests.integration.secured_cluster import command
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs/guide/frameworks.md").read_text()
-BLOCKS = re.findall(r"(?s)```python\n(.*?)```", PAGE)
+PAGE = (ROOT / "docs/guide/caching.md").read_text()
+RECIPES = PAGE.split("\n## FastAPI, Flask, SQLAlchemy and Celery\n")[1].partition("\n## ")[0]
+BLOCKS = re.findall(r"(?s)```python\n(.*?)```", RECIPES)
 # What the Celery recipe calls. It tells the test its product, and returns when the test hangs up.
 SUPPLIER = """
 import os, socket
