@@ -1,4 +1,4 @@
-"""JSON calls and the console behind nginx, with the configuration of docs/operations/web.md.
+"""JSON calls and the console behind nginx, with the configuration of docs/operations/install.md.
 
 It idles for five minutes, so it runs only by name: `pytest tests/conformance/idle_proxy.py`.
 """
@@ -16,7 +16,6 @@ from playwright.sync_api import expect
 from tests.certificates import Certificates
 from tests.conformance.proxies import proxy
 from tests.console.browser import launched, log_in, new_page
-from tests.integration.example_programs import ROOT
 from tests.integration.secured_cluster import secured
 
 PAUSES_S = (0, 90, 210)  # nginx closes its connections to the nodes after 60 idle seconds
@@ -31,7 +30,9 @@ def test_json_calls_and_the_console_work_after_idle_minutes(tmp_path):
     context = ssl.create_default_context(cafile=files.ca)
     with (
         secured(tmp_path, certificates=certificates, TLS_CERT_FILE=cert, TLS_KEY_FILE=key) as cluster,
-        proxy("nginx", cluster, certificates, tmp_path / "nginx", ROOT / "docs/operations/web.md") as address,
+        proxy(
+            "nginx", cluster, certificates, tmp_path / "nginx", "nginx for the console and JSON"
+        ) as address,
         launched() as browser,
     ):
 

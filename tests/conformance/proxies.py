@@ -1,4 +1,4 @@
-"""Runs nginx and HAProxy on loopback, with the configurations that docs/operations/proxies.md shows."""
+"""Runs nginx and HAProxy on loopback, with the configurations that docs/operations/install.md shows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from tests.certificates import Certificates
 from tests.integration.example_programs import ROOT, need
 from tests.integration.process_cluster import ProcessCluster, eventually
 
-PAGE = ROOT / "docs/operations/proxies.md"
+PAGE = ROOT / "docs/operations/install.md"
+GRPC_HEADINGS = {"nginx": "nginx for gRPC", "haproxy": "HAProxy"}
 NGINX_AROUND = """
 daemon off; master_process off; pid nginx.pid; error_log stderr warn;
 events {{}}
@@ -29,9 +30,10 @@ client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path
 """
 
 
-def _configuration(name: str, cluster: ProcessCluster, port: int, home: Path, page: Path) -> str:
-    """The block of the page, with the addresses and files of this run."""
-    text = re.search(rf"```{name}\n(.*?)```", page.read_text(), re.DOTALL)[1]
+def _configuration(name: str, cluster: ProcessCluster, port: int, home: Path, heading: str) -> str:
+    """Returns the block below the heading, with the addresses and files of this run."""
+    section = PAGE.read_text().partition(f"\n### {heading}\n")[2]
+    text = re.search(rf"```{name}\n(.*?)```", section, re.DOTALL)[1]
     for number, node in cluster.nodes.items():
         text = text.replace(f"cache-{number}:7400", node.address)
         text = re.sub(rf"({node.address}.* port )7500", rf"\g<1>{node.http.rpartition(':')[2]}", text)
@@ -41,7 +43,7 @@ def _configuration(name: str, cluster: ProcessCluster, port: int, home: Path, pa
 
 @contextmanager
 def proxy(
-    name: str, cluster: ProcessCluster, certificates: Certificates, home: Path, page: Path = PAGE
+    name: str, cluster: ProcessCluster, certificates: Certificates, home: Path, heading: str = ""
 ) -> Iterator[str]:
     """Gives its address. home: a new folder, which also gets its log. Raises Missing."""
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
@@ -52,7 +54,7 @@ def proxy(
         tls = certificates.client(stem, hosts=hosts)
         (home / f"{stem}.pem").write_bytes(Path(tls.cert).read_bytes() + Path(tls.key).read_bytes())
     (port,) = free_ports(1)
-    text, file = _configuration(name, cluster, port, home, page), home / "config"
+    text, file = _configuration(name, cluster, port, home, heading or GRPC_HEADINGS[name]), home / "config"
     file.write_text(NGINX_AROUND.format(text) if name == "nginx" else text)
     flags = ("-e", "stderr", "-p", home, "-c", file) if name == "nginx" else ("-db", "-f", file)
 

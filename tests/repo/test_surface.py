@@ -1,6 +1,6 @@
 """Programs that use a release keep working: nothing public is removed, renamed or newly required.
 
-The promise is in docs/compatibility.md. tests/release/surfaces describes each release.
+The promise is in docs/operations/upgrade.md#compatibility. tests/release/surfaces describes each release.
 """
 
 from __future__ import annotations
@@ -107,8 +107,8 @@ def test_the_feature_level_of_the_latest_release_is_closed() -> None:
 
 
 def test_each_release_is_recorded_and_in_the_manual() -> None:
-    """The table in compatibility.md has the same versions, commits and levels."""
-    page = (ROOT / "docs/compatibility.md").read_text()
+    """The table in upgrade.md has the same versions, commits and levels."""
+    page = (ROOT / "docs/operations/upgrade.md").read_text()
     rows = re.findall(r"^\| ([\d.]+) \| `(\w+)` \| (\d+) \|", page, re.MULTILINE)
 
     assert {version: commit for version, commit, _ in rows} == releases.COMMITS
