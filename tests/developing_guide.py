@@ -1,11 +1,11 @@
-"""The examples of docs/guide/developing.md, for the tests that run them."""
+"""The examples of docs/clients/testing.md, for the tests that run them."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
-GUIDE = Path(__file__).resolve().parents[1] / "docs/guide/developing.md"
+GUIDE = Path(__file__).resolve().parents[1] / "docs/clients/testing.md"
 # The second run of this test passes only if the guide's fixture has reset the cluster.
 USER_TESTS = """
 import holdfast, pytest

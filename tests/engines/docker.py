@@ -136,7 +136,7 @@ def play_ci_services(guest: Guest, steps: Steps) -> None:
 
 def play_development(guest: Guest, steps: Steps) -> None:
     """The clients share the guest's network, so they reach only the published port, as on a laptop."""
-    (line,) = re.findall(r"(?m)^\$ docker run (.*)", (ROOT / "docs/guide/developing.md").read_text())
+    (line,) = re.findall(r"(?m)^\$ docker run (.*)", (ROOT / "docs/clients/testing.md").read_text())
     python = "docker run --rm --network host --entrypoint python holdfast -c"
     with steps.step("the guide's line starts a development cluster on the host's loopback") as seen:
         guest.run(f"docker run --detach --name dev {TIMING} {line}")

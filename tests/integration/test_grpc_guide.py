@@ -1,4 +1,4 @@
-"""The commands and the programs of docs/guide/grpc.md, on real nodes."""
+"""The commands and the programs of docs/clients/grpc.md, on real nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.process_cluster import ProcessCluster, running
 
 pytestmark = pytest.mark.slow
 
-GUIDE = ROOT / "docs/guide/grpc.md"
+GUIDE = ROOT / "docs/clients/grpc.md"
 GUIDE_PORTS = {"7400": 1, "7401": 2, "7402": 3}
 
 
@@ -28,9 +28,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         yield cluster
 
 
-def blocks_of(language: str, cluster: ProcessCluster) -> list[str]:
+def blocks_of(language: str, cluster: ProcessCluster, page: Path = GUIDE) -> list[str]:
     """With the addresses of this cluster."""
-    text = GUIDE.read_text().replace("\\\n", "")
+    text = page.read_text().replace("\\\n", "")
     for port, number in GUIDE_PORTS.items():
         text = text.replace(f"127.0.0.1:{port}", cluster.nodes[number].address)
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
@@ -38,7 +38,7 @@ def blocks_of(language: str, cluster: ProcessCluster) -> list[str]:
 
 def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
     """Each run has a new idempotency key."""
-    program, _, _ = blocks_of("python", cluster)
+    program, _ = blocks_of("python", cluster)
 
     printed = [
         run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) for _ in range(2)
@@ -48,7 +48,7 @@ def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
 
 
 def test_the_streaming_program_of_the_guide_reads_what_it_has_written(cluster: ProcessCluster) -> None:
-    _, program, _ = blocks_of("python", cluster)
+    _, program = blocks_of("python", cluster)
 
     printed = run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"})
 
@@ -71,7 +71,8 @@ def test_the_go_stub_of_the_guide_reads_what_it_has_written(cluster: ProcessClus
 
 
 def test_a_second_service_reads_the_write_of_the_first(cluster: ProcessCluster) -> None:
-    _, _, program = blocks_of("python", cluster)
+    blocks = blocks_of("python", cluster, ROOT / "docs/consistency.md")
+    (program,) = [block for block in blocks if "CacheStub" in block]
 
     assert run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) == "paid\n"
 

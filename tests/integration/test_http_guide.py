@@ -1,4 +1,4 @@
-"""The commands of docs/guide/http.md print what it shows: curl, buf curl and a client of connect-es."""
+"""The commands of docs/clients/http.md print what it shows: curl, buf curl and a client of connect-es."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (ROOT / "docs/guide/http.md").read_text()
+GUIDE = (ROOT / "docs/clients/http.md").read_text()
+CONSISTENCY = (ROOT / "docs/consistency.md").read_text()
+(SESSION_EXAMPLE,) = re.findall(r"(?s)```console\n\$ ORDER=.*?```", CONSISTENCY)
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 
 
@@ -43,7 +45,8 @@ def test_the_commands_print_what_the_guide_shows(tmp_path):
     options = {"cwd": tmp_path, "env": {**os.environ, "PATH": f"{ROOT / '.ci'}:{os.environ['PATH']}"}}
     variables = ""
     with running(tmp_path, nodes=1, environment={"HOLDFAST_WEB_MODE": "on"}) as cluster:
-        for command, shown in COMMAND.findall(GUIDE.replace("localhost:7400", cluster.address(1))):
+        examples = (GUIDE + SESSION_EXAMPLE).replace("localhost:7400", cluster.address(1))
+        for command, shown in COMMAND.findall(examples):
             if assignment := re.match(r"(\w+)=", command):
                 script = f"{variables}{command}; declare -p {assignment[1]}"
                 variables += output_of(script, bool, **options)

@@ -72,7 +72,7 @@ def run_program(cluster, source, **more):
 
 def test_the_first_example_of_the_guide_creates_its_namespace(cluster, admin):
     """It finds TLS and its token in the environment, and may run twice."""
-    source = re.search(r"```python\n(.*?)```", (ROOT / "docs/guide/sdk.md").read_text(), re.DOTALL)[1]
+    source = re.search(r"```python\n(.*?)```", (ROOT / "docs/clients/python.md").read_text(), re.DOTALL)[1]
     source = re.sub(r'"127\.0\.0\.1:7400[^"]*"', repr(cluster.endpoints), source)
 
     assert [run_program(cluster, source).split()[0] for _ in range(2)] == ["b'30'"] * 2
