@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import re
 import sys
+import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -221,7 +222,8 @@ def _options_table(records: Iterable[HelpRecord]) -> str:
 
 
 def _flags(options: Iterable[click.Parameter]) -> str:
-    return ", ".join(f"`{option.opts[-1]}`" for option in options)
+    flags = ", ".join(f"`{option.opts[-1]}`" for option in options)
+    return textwrap.fill(flags, width=78, break_on_hyphens=False)
 
 
 def _help_page(name: str, command: click.Command, own: list[HelpRecord], shared: list[HelpRecord]) -> str:
