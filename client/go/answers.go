@@ -109,7 +109,7 @@ func (s *stream) takeError(k *call, answers *pb.Answers, result *pb.Result, now 
 		result.Error.Revision = max(result.Error.Revision, result.Revision)
 	}
 	k.failure = nodeError(result.Error)
-	c.backlog.setWaiting(k, true)
+	c.backpressure.setWaiting(k, true)
 	if k.failure.blamesNode() {
 		s.link.avoid(now)
 	}

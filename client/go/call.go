@@ -142,7 +142,7 @@ func (c *Client) prepare(ctx context.Context, k *call) *Error {
 	}
 	k.needsUnary = k.exchange != nil
 	k.readMetadata(ctx)
-	if failure := c.backlog.admit(k); failure != nil {
+	if failure := c.backpressure.admit(k); failure != nil {
 		return failure
 	}
 	if deadline, _ := ctx.Deadline(); !deadline.Equal(k.deadline) {
@@ -331,8 +331,8 @@ func (c *Client) abandon(k *call, cause error) *Error {
 // finish releases what a call holds in the client.
 func (c *Client) finish(k *call, isServed bool) {
 	c.writes.remove(k)
-	c.backlog.setWaiting(k, false)
+	c.backpressure.setWaiting(k, false)
 	if isServed {
-		c.backlog.served.Add(1)
+		c.backpressure.served.Add(1)
 	}
 }

@@ -70,14 +70,14 @@ type Client struct {
 	config Config
 	dialer *dialer
 
-	lifetime   context.Context // ends with Close
-	cancel     context.CancelFunc
-	goroutines sync.WaitGroup
-	timers     sync.Pool     // for calls whose context has no deadline
-	unarySlots chan struct{} // bounds the calls that could not take a stream
-	mapIsStale chan struct{}
-	backlog    backlog
-	telemetry  *telemetry
+	lifetime     context.Context // ends with Close
+	cancel       context.CancelFunc
+	goroutines   sync.WaitGroup
+	timers       sync.Pool     // for calls whose context has no deadline
+	unarySlots   chan struct{} // bounds the calls that could not take a stream
+	mapIsStale   chan struct{}
+	backpressure backpressure
+	telemetry    *telemetry
 
 	near          *nearCache // or nil
 	markers       hiddenMarkers

@@ -111,7 +111,7 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 		}
 		s.sent[k.operation.Sequence] = sentOperation{call: k, frame: sent, lane: k.lane}
 		k.lane.unanswered++
-		c.backlog.setWaiting(k, false)
+		c.backpressure.setWaiting(k, false)
 		s.liveness.allowFor(k.losses, now)
 		timeout = max(timeout, k.deadline.Sub(now))
 		size += k.size

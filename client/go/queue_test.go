@@ -27,7 +27,7 @@ func TestAFrameIsBoundedAndShardsTakeTurns(t *testing.T) {
 
 func TestTheBacklogRefusesOnlyCallsThatWouldWaitInVain(t *testing.T) {
 	began := time.Now()
-	var b backlog
+	var b backpressure
 	b.waiting.Store(20_000)
 	isAdmitted := func(after, timeout time.Duration) bool { return b.hasRoom(began.Add(after), timeout, 100) }
 	equal(t, "admitting a burst", isAdmitted(0, 30*time.Second), true)

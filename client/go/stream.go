@@ -146,7 +146,7 @@ func (s *stream) withdraw(k *call) (wasSent bool) {
 func (s *stream) fail(k *call, why *Error) {
 	k.stream = nil
 	k.failure = why
-	s.client.backlog.setWaiting(k, true)
+	s.client.backpressure.setWaiting(k, true)
 	signal(k.done)
 }
 

@@ -458,7 +458,7 @@ func TestCallsThatHaveEndedLeaveNothingBehind(t *testing.T) {
 		refused.fails(t, pb.Reason_REASON_INVALID, Refused)
 		startPut(t.Context(), client, "a").fails(t, pb.Reason_REASON_DEADLINE, Unknown)
 
-		equal(t, "the backlog", client.backlog.waiting.Load(), 0)
+		equal(t, "the backlog", client.backpressure.waiting.Load(), 0)
 		startPut(t.Context(), client, "z")
 		last := cluster.arrived()[1]
 		equal(t, "answered_below", last.frame().AnsweredBelow, last.operation().Sequence)

@@ -119,7 +119,7 @@ func (c *Client) beginUnary(ctx context.Context, k *call) (*unaryAttempt, *Error
 	}
 	a.timeout <<= min(k.timeouts, 10)
 	a.link.acquire(awaiting)
-	c.backlog.setWaiting(k, false)
+	c.backpressure.setWaiting(k, false)
 	return a, nil
 }
 
@@ -129,7 +129,7 @@ func (a *unaryAttempt) end(header *pb.Header, failure *Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if failure != nil {
-		c.backlog.setWaiting(k, true)
+		c.backpressure.setWaiting(k, true)
 		a.link.rebalanceIfCutOff(failure)
 		if s := a.link.stream; s != nil && s.wasSilent {
 			k.losses++

@@ -51,7 +51,7 @@ abstract class Call<T> {
     NearCache.Fetch fetch;
 
     Outages.Breaker breaker;
-    Admission admission;
+    Backpressure backpressure;
     long deadline;
     Turn turn;
     /** The position among the calls of its turn. */

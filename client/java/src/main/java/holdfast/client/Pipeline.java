@@ -24,7 +24,7 @@ import java.util.concurrent.locks.LockSupport;
  * Holds a client's calls from their submission to their end, and connects the parts that they pass:
  *
  * <pre>
- * Admission, KeyOrder, Sender (with Router), Outbox, Connection, Results, and perhaps Sender again
+ * Backpressure, KeyOrder, Sender (with Router), Outbox, Connection, Results, and perhaps Sender again
  * </pre>
  *
  * <p>Every call ends exactly once, at the latest by its deadline. Unless a method says otherwise, only tasks of the
@@ -65,10 +65,11 @@ final class Pipeline implements Nodes.Events {
     private final long timeoutMs;
     private final long firstTimeoutMs;
     private final KeyOrder order;
-    private final Admission admission = new Admission(Runtime.getRuntime().maxMemory() / 4);
+    private final Backpressure backpressure =
+            new Backpressure(Runtime.getRuntime().maxMemory() / 4);
     /** Calls behind a long queue of their own key have separate limits, so that they cannot crowd out other keys. */
-    private final Admission admissionAtBusyKeys =
-            new Admission(Runtime.getRuntime().maxMemory() / 8);
+    private final Backpressure backpressureAtBusyKeys =
+            new Backpressure(Runtime.getRuntime().maxMemory() / 8);
 
     private final BusyKeys busyKeys = new BusyKeys();
     /** The open calls by their timeout, so that each set is in the order of their deadlines. */
@@ -154,7 +155,7 @@ final class Pipeline implements Nodes.Events {
 
     /** Starts an asynchronous call. False: it is refused with its {@code failure}, and will not be delivered. */
     boolean submit(Call<?> call) {
-        var overload = call.isUrgent() ? null : admissionOf(call).standingRefusal();
+        var overload = call.isUrgent() ? null : backpressureOf(call).standingRefusal();
         call.failure = isClosed ? Failures.CLOSED : overload;
         if (call.failure != null) return false;
         call.place(shards.units());
@@ -246,24 +247,24 @@ final class Pipeline implements Nodes.Events {
         call.isEnded = call.failure != null;
     }
 
-    private Admission admissionOf(Call<?> call) {
-        return busyKeys.wouldDelay(call) ? admissionAtBusyKeys : admission;
+    private Backpressure backpressureOf(Call<?> call) {
+        return busyKeys.wouldDelay(call) ? backpressureAtBusyKeys : backpressure;
     }
 
     /** Returns why the call is refused, or null. */
     private Types.Error admit(Call<?> call) {
         if (isClosed) return Failures.CLOSED;
         if (call.timeoutMs == 0) call.timeoutMs = timeoutMs();
-        call.admission = admissionOf(call);
+        call.backpressure = backpressureOf(call);
         var problem = call.problem();
-        var refusal = problem == null ? call.admission.refusal(call) : problem;
+        var refusal = problem == null ? call.backpressure.refusal(call) : problem;
         if (refusal != null) return refusal;
         if (!outages.enter(call)) return Outages.SHARD_IS_DOWN;
         markers.deletionsBefore(call).forEach(this::startOwn); // The order of their keys makes the call wait.
         usedAt = Clock.nowMs();
         call.deadline = usedAt + call.timeoutMs;
         calls.computeIfAbsent(call.timeoutMs, timeout -> new LinkedHashSet<>()).add(call);
-        call.admission.opened(call);
+        call.backpressure.opened(call);
         busyKeys.opened(call);
         near.opened(call);
         order.add(call);
@@ -278,19 +279,19 @@ final class Pipeline implements Nodes.Events {
     void takeOff(Call<?> call) {
         call.isInFlight = true;
         call.turn.inFlight++;
-        call.admission.sent();
+        call.backpressure.sent();
     }
 
     /** The call no longer waits for the result of an attempt. */
     void land(Call<?> call) {
         call.isInFlight = false;
         call.turn.inFlight--;
-        call.admission.landed();
+        call.backpressure.landed();
     }
 
     /** A node has served the call. */
     void noteService(Call<?> call) {
-        call.admission.served();
+        call.backpressure.served();
         if (!wasServed && !(call instanceof ConnectionCall)) wasServed = true;
     }
 
@@ -315,7 +316,7 @@ final class Pipeline implements Nodes.Events {
         call.release();
         calls.get(call.timeoutMs).remove(call);
         session.forget(call);
-        call.admission.ended(call);
+        call.backpressure.ended(call);
         busyKeys.ended(call);
         guard.deliverLater(call);
         call.turn.open--;
@@ -397,8 +398,8 @@ final class Pipeline implements Nodes.Events {
         router.tick(now);
         sender.dropEnded();
         if (nodes.generation > 0) {
-            admission.tick(now, timeoutMs);
-            admissionAtBusyKeys.tick(now, timeoutMs);
+            backpressure.tick(now, timeoutMs);
+            backpressureAtBusyKeys.tick(now, timeoutMs);
         }
     }
 

@@ -19,11 +19,11 @@ const (
 	backlogMessage = "more calls wait in this client than the cluster serves in time: make fewer calls, or allow more time"
 )
 
-// backlog counts the calls that wait in the client, and refuses new ones that would wait in vain. It does not need
+// backpressure counts the calls that wait in the client, and refuses new ones that would wait in vain. It does not need
 // Client.mu, so a flood of refusals does not hold up the calls that are being served.
 //
 // It measures the rate only during a congestion. At other times that would be the callers' rate, not the cluster's.
-type backlog struct {
+type backpressure struct {
 	waiting     atomic.Int64
 	served      atomic.Int64 // since measuredSince
 	isCongested atomic.Bool
@@ -35,7 +35,7 @@ type backlog struct {
 }
 
 // admit counts a new call as waiting, or refuses it.
-func (b *backlog) admit(k *call) *Error {
+func (b *backpressure) admit(k *call) *Error {
 	isQuiet := b.waiting.Load() < freeBacklog && !b.isCongested.Load()
 	if !isQuiet && !k.isUrgent && !b.hasRoom(time.Now(), k.deadline.Sub(k.began), k.size) {
 		return &Error{Reason: pb.Reason_REASON_BUSY, Outcome: Refused, Message: backlogMessage}
@@ -45,7 +45,7 @@ func (b *backlog) admit(k *call) *Error {
 }
 
 // hasRoom reports whether a call with this timeout and size would wait for at most half of it.
-func (b *backlog) hasRoom(now time.Time, timeout time.Duration, size int) bool {
+func (b *backpressure) hasRoom(now time.Time, timeout time.Duration, size int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	waiting := b.waiting.Load()
@@ -64,7 +64,7 @@ func (b *backlog) hasRoom(now time.Time, timeout time.Duration, size int) bool {
 	return waiting < maxBacklog && float64(waiting) <= rate*(timeout/2).Seconds()
 }
 
-func (b *backlog) noteCongestion(now time.Time) {
+func (b *backpressure) noteCongestion(now time.Time) {
 	if !b.isCongested.Swap(true) {
 		b.congestedSince = now
 		b.measuredSince = now
@@ -78,7 +78,7 @@ func (b *backlog) noteCongestion(now time.Time) {
 }
 
 // setWaiting records whether a call waits in the client.
-func (b *backlog) setWaiting(k *call, isWaiting bool) {
+func (b *backpressure) setWaiting(k *call, isWaiting bool) {
 	switch {
 	case isWaiting && !k.isWaiting:
 		b.waiting.Add(1)

@@ -5,7 +5,7 @@ import static holdfast.v1.Types.Reason.REASON_BUSY;
 import holdfast.v1.Types;
 
 /** Refuses a call immediately if it would wait too long, so that an overload costs little memory and no throughput. */
-final class Admission {
+final class Backpressure {
     static final int ALWAYS_ADMITTED = 4096;
     static final int WAITING_MAX = 250_000;
     /** Only while so many wait does the rate of results show what the cluster can do. */
@@ -30,7 +30,7 @@ final class Admission {
     private double observedMs;
 
     /** @param bytesMax the memory that open calls may take */
-    Admission(long bytesMax) {
+    Backpressure(long bytesMax) {
         this.bytesMax = bytesMax;
     }
 
