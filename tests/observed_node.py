@@ -33,8 +33,6 @@ async def reached(is_reached: Callable[[], object]) -> None:
 
 
 class ObservedNode:
-    """See the module docstring."""
-
     def __init__(self, address: str, server: Any, channel: grpc.aio.Channel) -> None:
         self.address = address
         self.server = server

@@ -17,8 +17,6 @@ ENDED = (pb.Plan.PHASE_DONE, pb.Plan.PHASE_CANCELLED)
 
 
 class Placement:
-    """See the module docstring."""
-
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
         self._channels: dict[str, grpc.Channel] = {}

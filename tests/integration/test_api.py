@@ -26,7 +26,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
 
 
 def test_a_put_on_one_node_is_read_on_every_other(cluster: ProcessCluster) -> None:
-    """Any node accepts a unary put, and a linearizable get on any other node returns it."""
     for number, place in enumerate(cluster.nodes.values()):
         with Node(place.address) as node:
             revision = node.put("shared", str(number)).revision

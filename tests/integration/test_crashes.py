@@ -41,7 +41,6 @@ def test_a_killed_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
-    """After kill -9 of all nodes at the same time and a restart, every acknowledged write is readable."""
     with running(tmp_path) as cluster:
 
         async def act(client: holdfast.Client) -> None:
@@ -71,7 +70,6 @@ def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) ->
 
 @pytest.mark.slow
 def test_the_power_loss_test_can_fail(tmp_path: Path) -> None:
-    """With disks that report a successful sync but keep nothing, the check finds lost writes."""
     with running(tmp_path, module=FORGETFUL) as cluster:
 
         async def act(client: holdfast.Client) -> None:

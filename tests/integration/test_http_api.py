@@ -279,7 +279,10 @@ def test_a_write_in_doubt_says_so_by_its_deadline(cluster, web):
     statuses = {}
 
     def is_in_doubt():
-        """Not if the leader has changed, or the time was over before the write was proposed."""
+        """Writes while the followers are frozen, and returns whether an outcome was unknown.
+
+        It is known if the leader has changed, or if the write timed out before it was proposed.
+        """
         leader = cluster.leader()
         with HttpChannel(leader.address) as direct, ExitStack() as frozen:
             for node in cluster.nodes.values():

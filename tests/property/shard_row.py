@@ -21,7 +21,7 @@ KEYS = [b"%c%d" % (letter, number) for letter in b"ab" for number in range(6)]
 
 
 class ShardRow:
-    """See the module docstring.
+    """The states of a namespace's shards, without Raft.
 
     Attributes:
         shards: (range, state), in order.

@@ -200,7 +200,6 @@ def test_a_restored_state_behaves_like_a_live_one(
 @given(POLICIES, entries(), st.integers(0, 13))
 @settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 def test_an_image_shows_the_moment_of_its_freeze(policy: Policy, log: list[bytes], moment: int) -> None:
-    """Later entries do not change its chunks."""
     state = State(policy)
     for entry in log[:moment]:
         state.apply(entry)

@@ -322,7 +322,6 @@ def test_a_segment_reused_on_a_full_disk_needs_no_older_one(seed):
 @settings(max_examples=100)
 @given(st.lists(step, max_size=120))
 def test_recovery_returns_a_state_that_is_not_older_than_the_last_sync(steps):
-    """After any crash the WAL has a state that it went through, at or after the last finished sync."""
     with tempfile.TemporaryDirectory() as folder:
         journey = Journey(Path(folder))
         travel(journey, steps)

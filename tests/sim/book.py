@@ -37,8 +37,6 @@ ABSENT: Version = (0, None, 0)
 
 
 class GroupBook:
-    """See the module docstring."""
-
     def __init__(self, group: int, wall_offsets_ms: Mapping[int, int]) -> None:
         """wall_offsets_ms: the world's."""
         self.group = group

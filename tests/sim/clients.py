@@ -116,8 +116,6 @@ LATE_SECONDS = 0.3
 
 
 class Client:
-    """See the module docstring."""
-
     def __init__(self, cluster: ShardCluster, number: int, seed: str, workload: Workload) -> None:
         self._cluster = cluster
         self._world = cluster.world

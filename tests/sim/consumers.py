@@ -129,7 +129,7 @@ class Writer(Caller):
 
 
 class Worker(Caller):
-    """See the module docstring.
+    """A consumer that takes pages of changes, stores them and confirms them.
 
     Attributes:
         is_hurried: it is no longer slow, and loses no receipt.

@@ -235,8 +235,6 @@ class CoreNode(SimNode):
 
 
 class CoreCluster(ShardCluster):
-    """See the module docstring."""
-
     oracle: LineageOracle
 
     def __init__(

@@ -35,7 +35,7 @@ _Birth = tuple[str, MapEntry, Contents, tuple[int, ...], str, Policy]
 
 
 class LineageOracle(Oracle):
-    """See the module docstring.
+    """Checks the rules for splits, merges and moves while a schedule runs.
 
     Attributes:
         shard_books: the books of shards, by group.

@@ -60,7 +60,10 @@ class Source(Tape):
 
 
 class Moves(Cluster):
-    """See the module docstring. `order` starts the copies, and writing the seal finishes the move."""
+    """A cluster in which one group moves.
+
+    `order` starts the copies, and writing the seal finishes the move.
+    """
 
     def __init__(
         self,

@@ -60,7 +60,7 @@ class PlacementBook(GroupBook):
 
 
 class PlacementLine:
-    """See the module docstring. The listener is called once when a plan enters a phase.
+    """Records the placement group across its moves. The listener is called once when a plan enters a phase.
 
     Attributes:
         books: by group, in order of their creation.

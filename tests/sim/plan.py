@@ -282,8 +282,9 @@ SURE = frozenset(("power", "cut", "isolate", "stall", "silence", "slow-disk", "s
 
 
 class Plan(NamedTuple):
-    """See the module docstring. `clients` and `seconds` are the profile's, unless a shrinker has reduced
-    them.
+    """The profile, faults and fault times of one run.
+
+    `clients` and `seconds` are the profile's, unless a shrinker has reduced them.
 
     groups: number of groups of a node. pieces: how entries are sent, see schedule.PIECES.
     """

@@ -51,8 +51,6 @@ SLOW_COPY = 64 * 1024
 
 
 class ReshapeSchedule(Schedule):
-    """See the module docstring."""
-
     cluster: CoreCluster
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:

@@ -59,8 +59,6 @@ class Visit:
 
 
 class Roamer(Client):
-    """See the module docstring."""
-
     _cluster: CoreCluster
 
     def begin(self) -> None:

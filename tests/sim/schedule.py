@@ -74,8 +74,6 @@ PRODUCT = (logging.getLogger("holdfast_raft"), logging.getLogger("holdfast_node"
 
 
 class Schedule:
-    """See the module docstring."""
-
     least = LEAST
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:

@@ -117,7 +117,7 @@ class WatchedWal(Wal):
 
 
 class ShardCluster(Cluster):
-    """See the module docstring. Every group is the only shard of its own namespace."""
+    """A simulated cluster in which every group is the only shard of its own namespace."""
 
     def __init__(
         self, seed: int, *, policy: Policy, nodes: int, groups: tuple[int, ...], **limits: Any

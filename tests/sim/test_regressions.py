@@ -16,7 +16,6 @@ from tests.sim.schedule import Schedule
 
 @pytest.mark.parametrize("name", [bug.name for bug in FOUND_BUGS])
 def test_a_fixed_bug_does_not_come_back(name: str) -> None:
-    """The schedule that found the bug passes."""
     found = recorded()[name]
 
     assert schedule_of(make_plan(found.seed, found.profile, found.replicas)).run().acknowledged > 0

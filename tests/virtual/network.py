@@ -44,7 +44,7 @@ def _error(number: int) -> OSError:
 
 
 class Network:
-    """See the module docstring.
+    """An in-memory TCP network between the processes of a virtual world.
 
     Attributes:
         links: by which a test cuts and delays.

@@ -51,8 +51,6 @@ def demand(holds: object, otherwise: str) -> None:
 
 
 class Users:
-    """See the module docstring."""
-
     def __init__(self, cluster: VirtualCluster, faults: FaultLog) -> None:
         self._cluster = cluster
         self._world = cluster.world

@@ -67,7 +67,6 @@ async def test_serial_numbers_are_spread_evenly_over_all_shards(cluster):
 
 @with_cluster()
 async def test_every_key_is_read_back_at_every_level(cluster):
-    """Readers and writers hash a key in the same way."""
     await filled(cluster)
     await cluster.verify()
     client = await cluster.client(SPACE)

@@ -29,7 +29,7 @@ async def test_a_suspended_leader_returns_no_stale_read(cluster, is_cut_off):
     await stubs.put("k", "old")
 
     async def read(*, ask_here):
-        """None: it was refused."""
+        """Returns the value, or None if the read was refused."""
         try:
             return (await stubs.get("k", ask_here=ask_here, level=types_pb2.LEVEL_LINEARIZABLE)).item.value
         except grpc.RpcError as failure:

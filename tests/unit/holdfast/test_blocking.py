@@ -90,7 +90,6 @@ def test_many_threads_share_a_client():
 
 
 def test_errors_arrive_as_they_are():
-    """A refusal raises in the calling thread."""
     with served() as cluster, holdfast.connect_blocking(cluster.endpoints) as client:
         client.put("k", "v")
         with pytest.raises(RefusedError):
@@ -137,7 +136,6 @@ def test_closing_twice_is_fine_and_ends_the_thread():
 
 
 def test_failing_to_connect_leaves_no_thread():
-    """The background thread ends when connecting fails."""
     with pytest.raises(RefusedError):
         holdfast.connect_blocking("127.0.0.1:1", timeout_s=0.3)
 

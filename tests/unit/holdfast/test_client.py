@@ -28,8 +28,6 @@ def test_a_client_over_the_wire(scenario, cuts):
 
 
 def test_calls_of_one_turn_share_a_frame():
-    """Calls made in the same turn of the event loop."""
-
     async def run():
         async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints) as client:
             cluster.nodes[0].answers_pings = False  # or a late pong makes the client send the frame again
@@ -128,8 +126,6 @@ def test_a_client_checks_what_it_is_made_with():
 
 
 def test_a_closed_client_refuses():
-    """After aclose an operation is refused, not hung."""
-
     async def run():
         async with ScriptedCluster() as cluster:
             client = await holdfast.connect(cluster.endpoints)

@@ -64,7 +64,6 @@ def test_a_refused_endpoint_comes_with_advice(text, advice):
     ],
 )
 def test_the_error_shows_an_invalid_endpoint(text):
-    """As an InvalidError."""
     with pytest.raises(InvalidError) as caught:
         parse_endpoints(text)
     assert caught.value.field == "endpoints"

@@ -25,8 +25,6 @@ from tests.unit.holdfast.scenarios import SCENARIOS
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.__name__)
 def test_the_fake_is_a_client(scenario):
-    """Every scenario of a client holds for the fake."""
-
     async def run():
         async with FakeClient() as client:
             await scenario(client)
@@ -105,8 +103,6 @@ def test_time_passes_with_advance():
 
 
 def test_eviction_is_seen_as_such():
-    """`evict` takes the key away with its own kind of event."""
-
     async def run():
         client = FakeClient()
         async with client.watch(with_previous=True) as watch:

@@ -95,7 +95,6 @@ def test_a_range_needs_what_its_neediest_position_needs(merged, low, width, grou
 
 
 def test_adjacent_equal_entries_are_joined():
-    """Ranges that meet, with the same group and index, use one entry."""
     token = Token(
         "c", [TokenEntry(b"a", b"b", 2, 1), TokenEntry(b"c", b"d", 2, 1), TokenEntry(b"b", b"c", 2, 1)]
     )
@@ -127,7 +126,6 @@ def test_a_full_token_refuses_a_new_range_and_keeps_what_it_has():
 
 
 def test_a_merge_that_does_not_fit_changes_nothing():
-    """A merge is all or nothing."""
     token = full_token()
     before = token.entries
 
@@ -149,6 +147,5 @@ def test_an_entry_that_cannot_be_is_refused(entry):
 
 
 def test_tokens_of_two_clusters_do_not_merge():
-    """Whatever their entries are."""
     with pytest.raises(BadTokenError, match="cluster 'b'"):
         Token("a").merge(Token("b"))

@@ -12,7 +12,6 @@ WHOLE = KeyRange(b"", b"")
 
 
 def test_a_unit_goes_through_its_last_separator():
-    """The unit of a key is its prefix through the n-th separator."""
     assert unit_of(b"site/7/temperature", 2, b"/") == b"site/7/"
 
 
@@ -24,7 +23,6 @@ def test_a_shorter_key_is_its_own_unit():
 
 @given(KEYS, KEYS, st.integers(0, 3))
 def test_an_allowed_cut_never_splits_a_unit(cut, key, parts):
-    """The keys on both sides of the cut belong to different units."""
     units = Units(parts)
     if not units.may_cut(cut):
         return
@@ -36,7 +34,6 @@ def test_an_allowed_cut_never_splits_a_unit(cut, key, parts):
 
 @given(KEYS, KEYS, KEYS, st.integers(0, 3), st.booleans())
 def test_an_aligned_cut_is_allowed_and_inside(cut, start, end, parts, hashed):
-    """Aligning gives a cut that is allowed and strictly inside the range, or none."""
     keys, units = KeyRange(start, end), Units(parts, hashed=hashed)
     found = units.align(cut, keys)
 

@@ -66,8 +66,6 @@ def test_a_watch_survives_the_loss_of_its_node():
 
 
 def test_watches_are_spread_over_the_replicas():
-    """Many watches started together use all replicas in turn."""
-
     async def run():
         async with ScriptedCluster(3) as cluster, holdfast.connect(cluster.endpoints) as client:
             async with waiting_until("the client has a stream to each node"):
@@ -219,8 +217,6 @@ def test_a_closed_watch_ends_its_iteration():
 
 
 def test_an_unknown_namespace_fails_the_watch():
-    """A watch in a namespace that is not there raises UNKNOWN_NAMESPACE."""
-
     async def run():
         async with (
             ScriptedCluster() as cluster,

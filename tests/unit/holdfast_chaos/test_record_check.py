@@ -18,7 +18,6 @@ def good() -> Script:
 
 
 def test_every_workload_has_checkers():
-    """Everything that can be generated can be checked."""
     assert set(WORKLOADS) == set(GENERATORS)
     assert {name for names in WORKLOADS.values() for name in names} <= set(record_check.CHECKERS)
 
@@ -70,12 +69,10 @@ def test_a_stuck_watch_of_all_changes_is_a_violation():
 
 
 def test_an_unknown_workload_makes_the_result_unknown():
-    """No checker knows it."""
     assert overall(check_record(good().record("chess"))) is Verdict.UNKNOWN
 
 
 def test_a_small_budget_makes_the_result_unknown():
-    """The caller sets the budget."""
     assert overall(check_record(good().record(**NO_DEMANDS), Budget(1))) is Verdict.UNKNOWN
 
 

@@ -68,7 +68,6 @@ def test_every_workload_has_several_shards():
 
 
 def test_too_few_operations_are_void(tmp_path: Path) -> None:
-    """They prove too little."""
     script = Script().put("a", at=(0, 1), revision=1).note("end", at=2)
     outcome = check_run(saved(tmp_path, script, RunOptions(seconds=10.0, rate_min=1.0)))
 

@@ -51,7 +51,6 @@ def test_an_unsupported_query_counts_as_such_although_the_node_attaches_an_error
 
 
 def test_a_change_goes_to_the_first_reachable_endpoint():
-    """Unreachable endpoints are skipped."""
     with serving(ScriptedAdmin()) as dead:
         pass
     service = ScriptedAdmin(MergeShards=MERGED)

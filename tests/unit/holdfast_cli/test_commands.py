@@ -28,7 +28,6 @@ def test_a_duration_has_a_unit_or_is_seconds(text, ms):
 
 @pytest.mark.parametrize("text", ["", "s", "-1s", "nan", "inf", "1 house", "ten"])
 def test_an_invalid_duration_is_refused(text):
-    """A typo never becomes a duration."""
     with pytest.raises(ValueError, match="not a duration"):
         MILLISECONDS.parse(text)
 
@@ -74,7 +73,6 @@ def test_an_interrupted_write_has_an_unknown_outcome():
 
 
 def test_a_command_needs_an_example():
-    """Registering a command without one fails."""
     with pytest.raises(ValueError, match="no example"):
         verb(Noun("group"), "thing", "no dollar sign")(lambda: None)
 

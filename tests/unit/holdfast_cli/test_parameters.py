@@ -70,7 +70,6 @@ def test_a_size_has_a_binary_unit_or_is_bytes(text, size):
 
 @pytest.mark.parametrize("text", ["", "0", "-1", "MiB", "1XB", "0.1", "9000000TiB", "nan", "1.5", "1,5GB"])
 def test_an_invalid_size_is_refused(text):
-    """A typo never becomes a limit."""
     with pytest.raises(click.BadParameter):
         BYTES.convert(text, None, None)
 

@@ -133,8 +133,6 @@ def test_the_number_of_calls_in_flight_is_limited():
 
 
 def test_cancelling_the_caller_cancels_all_calls():
-    """No call remains in flight."""
-
     async def run():
         backend = Slow()
         task = asyncio.create_task(many.run_all(backend, "default", asked(10), 0, 5.0, put_result))
@@ -286,8 +284,6 @@ def test_closing_the_client_keeps_earlier_results():
 
 
 def test_outcomes_are_in_the_order_given():
-    """Results and failures are at the positions of their items."""
-
     async def run():
         async with FakeClient() as client:
             client.fail_next("put", Reason.BUSY)

@@ -8,8 +8,6 @@ from holdfast.testing import FakeClient
 
 
 def test_a_scan_is_an_async_generator():
-    """It returns items one by one in a loop, and can be ended early."""
-
     async def run():
         async with FakeClient() as client:
             await client.put_many({"a": "1", "b": "2", "c": "3"})

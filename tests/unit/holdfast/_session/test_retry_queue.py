@@ -81,8 +81,6 @@ def test_writes_with_the_same_hint_stay_together():
 
 
 def test_reads_and_writes_to_other_keys_do_not_wait():
-    """Only writes to the same key keep their order."""
-
     async def act(it):
         it.room.add(it.call(1), 0.0)
         it.room.add(it.call(2, level=Level.LINEARIZABLE), 0.0)

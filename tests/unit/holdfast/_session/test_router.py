@@ -20,7 +20,6 @@ def router(*shards: Shard, ready=(1, 2, 3)) -> Router:
 
 
 def test_an_older_map_does_not_replace_a_newer_one():
-    """The map's epoch only grows."""
     made = router()
     made.learn_map(ShardMap(5, [shard(group=9, epoch=5)]), 0.0)
     made.learn_map(ShardMap(4, [shard(group=8, epoch=4)]), 0.0)
@@ -236,7 +235,6 @@ def test_an_outdated_entry_changes_nothing():
 
 
 def test_a_deleted_namespace_is_removed():
-    """Its shards are not kept."""
     made = router(shard(2), Shard("other", KeyRange(b"", b""), 9, 1, REPLICAS, 0))
     made.learn_map(ShardMap(2, [shard(2, epoch=2)]), 0.0)
 
@@ -263,7 +261,6 @@ def test_the_replica_named_first_is_asked_first():
 
 
 def test_leaders_of_ended_groups_are_dropped():
-    """They do not accumulate."""
     made = router()
     for group in range(3, 60):
         made.learn_shards([shard(group)], 0.0)

@@ -446,8 +446,6 @@ def test_a_refusing_replica_gets_no_more_reads(monkeypatch):
 
 
 def test_operations_leave_a_node_after_its_goodbye():
-    """No more operations are sent to it."""
-
     async def run():
         async with ScriptedCluster(2) as cluster, holdfast.connect(cluster.endpoints) as client:
             node = cluster.nodes[0]

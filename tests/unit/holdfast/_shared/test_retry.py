@@ -72,7 +72,6 @@ def test_a_leader_hint_is_followed_without_pause():
 
 
 def test_a_retry_without_hint_waits():
-    """The same question is not repeated immediately."""
     assert judge(Reason.NOT_LEADER).after_ms > 0
 
 

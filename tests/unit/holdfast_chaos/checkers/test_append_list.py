@@ -35,7 +35,6 @@ def test_a_valid_list_has_no_findings():
 
 
 def test_a_missing_acknowledged_element_is_lost():
-    """An acknowledged append must be in every later read."""
     assert violations(read(appended("a", "b", "c"), ["a", "b"], at=(40, 41))) == ["lost"]
     assert violations(read(appended("a", "b", "c"), ["a", "c"], at=(40, 41))) == ["lost"]
     assert violations(read(appended("a"), [], at=(40, 41))) == ["lost"]

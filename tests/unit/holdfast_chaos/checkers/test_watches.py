@@ -52,7 +52,6 @@ def test_an_event_is_a_change_that_happened():
 
 
 def test_revisions_of_a_shard_do_not_decrease():
-    """An older change after a newer one is a violation."""
     assert violations(B2, A1) == ["ordered"]
 
 
@@ -161,5 +160,4 @@ def test_a_progress_mark_covers_only_its_keys():
 
 
 def test_a_run_without_events_is_void():
-    """It proves nothing."""
     assert watches.check([Watched("w", "", "", FROM_START, (Point(0),))], LOG).verdict is Verdict.VOID

@@ -44,8 +44,6 @@ def delivered(act: Callable[[Link, DelayedStream], Awaitable[None]]) -> tuple[li
 
 
 def test_a_plain_link_has_no_delay() -> None:
-    """Data is delivered as it comes."""
-
     async def act(_: Link, stream: DelayedStream) -> None:
         stream.push(b"a")
         await asyncio.sleep(0.5)
@@ -85,8 +83,6 @@ def test_jitter_keeps_the_order() -> None:
 
 
 def test_a_bandwidth_limit_delays_by_size() -> None:
-    """Larger pieces take longer."""
-
     async def act(link: Link, stream: DelayedStream) -> None:
         link.change(bytes_per_s=10_000)
         stream.push(bytes(2_000))

@@ -24,7 +24,6 @@ SETTINGS = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
 
 
 def test_ports_are_distinct():
-    """One call never returns a port twice."""
     assert len(set(free_ports(12))) == 12
 
 

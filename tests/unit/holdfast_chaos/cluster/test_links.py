@@ -8,7 +8,6 @@ from holdfast_chaos.cluster.links import CLIENTS, Links, between, both_ways
 
 
 def test_a_link_is_one_direction():
-    """A cut leaves the other direction as it is."""
     links = Links()
     links.cut([(1, 2)])
 
@@ -28,7 +27,6 @@ def test_healing_restores_every_link():
 
 
 def test_a_partition_cuts_both_directions():
-    """Of every pair between the two sides."""
     assert between({1}, {2, 3}) == {(1, 2), (2, 1), (1, 3), (3, 1)}
     assert both_ways({(1, 2)}) == {(1, 2), (2, 1)}
 

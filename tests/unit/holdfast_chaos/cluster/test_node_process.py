@@ -40,8 +40,6 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def test_a_node_is_ready_when_readyz_succeeds(node: NodeProcess) -> None:
-    """Not before."""
-
     async def act() -> None:
         (node.spec.folder / "status").write_text("503")
         node.start()

@@ -102,8 +102,6 @@ def test_closing_resets_a_connection_that_is_just_being_accepted(passes):
 
 
 def test_bytes_pass_both_ways_and_are_counted():
-    """A plain link changes nothing."""
-
     async def act(line: Line) -> None:
         line.writer.write(b"hello")
 

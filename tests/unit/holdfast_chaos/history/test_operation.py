@@ -58,7 +58,6 @@ def test_a_reply_matches_its_request():
 
 
 def test_notes_are_not_operations():
-    """They are kept separately."""
     note = Event(0, Type.NOTE, "fault", 12, value={})
 
     assert pair([PUT, note, OK])[0].end_ns == 20

@@ -21,7 +21,6 @@ def verdict(script: Script) -> Verdict:
 
 
 def test_a_later_read_sees_an_acknowledged_write():
-    """A read that begins after the acknowledgement must see the write."""
     good = Script().put("a", at=(0, 1), revision=1).get("a", at=(2, 3), revision=1)
     lost = Script().put("a", at=(0, 1), revision=1).get(None, at=(2, 3))
 
@@ -82,7 +81,6 @@ def test_a_failed_condition_shows_the_revision_of_the_key():
 
 
 def test_a_write_with_if_absent_succeeds_once():
-    """It must fail if the key exists."""
     twice = (
         Script()
         .put("a", at=(0, 1), expect="absent", revision=1)
@@ -126,7 +124,6 @@ def test_revisions_grow():
 
 
 def test_a_refused_write_is_not_read():
-    """A refused write never takes effect."""
     read = Script().refused("put", "a", at=(0, 1)).get("a", at=(2, 3), revision=1)
 
     assert verdict(read) is INVALID

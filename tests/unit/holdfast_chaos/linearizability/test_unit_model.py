@@ -51,8 +51,6 @@ def test_one_failed_compare_selects_the_other_branch():
 
 
 def test_all_compares_must_hold_for_the_first_branch():
-    """Otherwise the answer is impossible."""
-
     def held(*compares: tuple[str, int | str]) -> bool:
         return bool(step(X1, UnitOp(compares, (READ_Y,), (), True, 0)))
 

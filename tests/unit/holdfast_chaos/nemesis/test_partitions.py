@@ -17,7 +17,6 @@ def hears(nodes: tuple[int, ...], pairs: set[tuple[int, int]]) -> dict[int, set[
 
 
 def test_an_isolated_node_has_no_connection():
-    """The other nodes are connected."""
     assert hears(THREE, partitions.isolated(2, THREE)) == {1: {3}, 2: set(), 3: {1}}
 
 

@@ -44,7 +44,6 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 def test_commands_reach_the_disk(node: Node) -> None:
-    """Each sets one fault."""
     node.tell("slow", seconds=0.1)
     node.tell("error", operation="sync", errno=5)
     node.tell("full", **{"is": True})

@@ -26,7 +26,6 @@ def made(folder: Path, rests: list[float] | None = None) -> FaultyDisk:
 
 
 def test_without_faults_it_is_a_normal_disk(tmp_path: Path) -> None:
-    """Everything goes to the disk beneath."""
     disk = made(tmp_path)
     file = disk.create("wal/a.new", 8)
     file.write_at(0, [b"ab", b"c"])
@@ -66,7 +65,6 @@ def test_a_full_disk_creates_no_files(tmp_path: Path) -> None:
 
 
 def test_a_slow_disk_delays_each_sync(tmp_path: Path) -> None:
-    """Only syncs."""
     rests: list[float] = []
     disk = made(tmp_path, rests)
     file = disk.create("wal/a", 8)

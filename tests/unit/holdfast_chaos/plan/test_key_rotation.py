@@ -10,7 +10,6 @@ from holdfast_chaos.plan.keyspace import PARTS
 
 
 def test_a_key_is_replaced_after_some_operations():
-    """No key is used more often than the limit."""
     keys, rng = KeyRotation(3, operations_max=10), random.Random(1)
     used = Counter(keys.take(rng, n % PARTS) for n in range(500))
 

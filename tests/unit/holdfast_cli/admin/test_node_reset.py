@@ -17,7 +17,6 @@ def make_data(folder):
 
 
 def test_reset_renames_the_directory_and_deletes_nothing(tmp_path):
-    """All files are in the renamed directory."""
     data = make_data(tmp_path)
 
     result = Console().run("node", "reset", "--data", str(data), "--yes")
@@ -28,7 +27,6 @@ def test_reset_renames_the_directory_and_deletes_nothing(tmp_path):
 
 
 def test_reset_of_a_running_node_is_refused(tmp_path):
-    """A locked directory is not renamed."""
     data = make_data(tmp_path)
     with (data / "LOCK").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -47,7 +45,6 @@ def test_reset_asks_for_confirmation(tmp_path):
 
 
 def test_reset_of_another_directory_is_refused(tmp_path):
-    """Only a node's data directory is renamed."""
     assert Console().run("node", "reset", "--data", str(tmp_path), "--yes").exit_code == 1
     assert tmp_path.exists()
 

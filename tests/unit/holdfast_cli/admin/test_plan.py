@@ -25,7 +25,6 @@ def listed(*plans):
 
 
 def test_list_shows_running_plans_and_history_ended_ones():
-    """Each plan is in one of the two lists."""
     service = ScriptedAdmin(
         ListPlans=listed(plan(id=8), plan(DONE, id=7, ended_ms=3000), plan(CANCELLED, id=6))
     )
@@ -83,7 +82,6 @@ def test_an_unknown_plan_is_refused_with_the_next_step():
 
 
 def test_cancel_waits_until_the_plan_is_cancelled():
-    """Exit code 0 when the plan is cancelled."""
     service = ScriptedAdmin(
         CancelPlan=pb.CancelPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLING)),
         GetPlan=pb.GetPlanResponse(plan=plan(CANCELLED)),

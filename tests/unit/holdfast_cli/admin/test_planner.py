@@ -114,7 +114,6 @@ def test_explain_prints_actions_and_idle_policies():
 
 
 def test_a_planner_with_nothing_to_do_says_so():
-    """The output is not empty."""
     result = ask(
         service(ExplainPlanning=pb.ExplainPlanningResponse(idle=["balance: within 10 %"])), "explain"
     )

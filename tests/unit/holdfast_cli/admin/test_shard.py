@@ -86,7 +86,6 @@ def test_transfer_leader_follows_the_hint_to_the_leader(endpoint):
 
 
 def test_an_endpoint_that_does_not_answer_is_skipped(endpoint):
-    """The next endpoint answers."""
     with serving(make_service()) as dead:
         pass
 

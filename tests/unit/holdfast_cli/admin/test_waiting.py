@@ -59,7 +59,6 @@ def test_a_wait_ends_when_no_node_answers_for_long(monkeypatch):
 
 
 def test_the_hint_for_a_stuck_plan_is_printed_once(monkeypatch):
-    """It is not repeated at every poll."""
     monkeypatch.setattr(waiting, "STUCK_S", 0.0)
 
     result = follow(*[UNDER_WAY] * 5, DONE)
@@ -99,7 +98,6 @@ def test_on_a_terminal_progress_is_a_bar(monkeypatch, capsys):
 
 
 def test_only_a_new_text_prints_a_line(capsys):
-    """A repeated text prints nothing."""
     with ProgressDisplay("plan 7") as display:
         for text in ("prepare", "prepare", "seal"):
             display.show(1, 3, text)

@@ -17,7 +17,6 @@ def console():
 
 
 def test_del_deletes_one_key_or_a_range(console):
-    """`del KEY` and `del --prefix` print the number of deleted keys."""
     for key in ("a/1", "a/2", "b"):
         console.run("put", key, "x")
 

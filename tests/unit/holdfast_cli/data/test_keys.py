@@ -119,7 +119,6 @@ def test_a_session_file_connects_commands(console, tmp_path):
 
 
 def test_a_broken_session_file_is_refused(console, tmp_path):
-    """It is not ignored."""
     (tmp_path / "session").write_bytes(b"no token")
 
     result = console.run("get", "k", "--session", str(tmp_path / "session"))

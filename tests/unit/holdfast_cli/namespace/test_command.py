@@ -199,7 +199,6 @@ def test_a_namespace_is_deleted_only_when_its_name_is_repeated():
 
 
 def test_on_a_terminal_delete_asks_for_the_name(monkeypatch):
-    """The deletion only starts if the name matches."""
     monkeypatch.setattr(confirmation, "is_interactive", lambda: True)
     scripted = service()
 
@@ -209,7 +208,6 @@ def test_on_a_terminal_delete_asks_for_the_name(monkeypatch):
 
 
 def test_a_dry_run_of_delete_needs_no_confirmation():
-    """It deletes nothing."""
     scripted = service()
 
     assert ask(scripted, "delete", "fleet", "--dry-run").exit_code == 0

@@ -279,7 +279,6 @@ def test_closed_lines_lead_on_through_later_reshapes() -> None:
 
 
 def test_a_point_of_an_unknown_group_is_compacted() -> None:
-    """A watch cannot resume there."""
     with pytest.raises(CompactedError):
         merged().resume(3, 1, 6)
 

@@ -32,7 +32,6 @@ def test_a_put_takes_the_next_revision() -> None:
 
 
 def test_return_previous_gives_the_value_before() -> None:
-    """return_previous returns the old value, or none if there was none."""
     state = State()
     assert put(state, b"a", b"1", return_previous=True).value is None
     assert put(state, b"a", b"2", return_previous=True).value == b"1"
@@ -145,7 +144,6 @@ def test_a_touch_moves_the_deadline_and_keeps_the_version() -> None:
 
 
 def test_a_put_without_ttl_removes_the_deadline() -> None:
-    """The key no longer expires."""
     state = State()
     put(state, b"a", ttl_ms=50)
     put(state, b"a")

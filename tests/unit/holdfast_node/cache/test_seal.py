@@ -64,7 +64,6 @@ def test_a_repeated_seal_changes_nothing() -> None:
 
 
 def test_two_plans_never_both_seal() -> None:
-    """While a state is sealed, the Seal of another plan is refused."""
     state = State()
     seal(state, 5)
     assert "plan 5" in seal(state, 6)

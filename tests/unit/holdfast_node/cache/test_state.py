@@ -89,7 +89,6 @@ def test_an_invalid_operation_has_a_result() -> None:
 
 
 def test_runs_apply_in_order_with_their_own_results() -> None:
-    """A batch returns results by run and operation."""
     state = State()
     entry = commands.encode_batch(
         STAMP,
@@ -151,7 +150,6 @@ def test_touch_samples_are_wanted_near_the_budget_only() -> None:
 
 
 def test_repr_shows_the_content() -> None:
-    """In one line."""
     state = State()
     put(state, b"a")
     assert repr(state) == f"<State revision=1 stamp={STAMP} keys=1 bytes=66 sessions=0 events=1>"

@@ -57,7 +57,6 @@ def test_http_and_the_other_nodes_need_ports_of_their_own() -> None:
 
 
 def test_a_typo_is_refused_with_the_nearest_key() -> None:
-    """Unknown keys are never ignored."""
     caught = refusal({**BASE, "raft": {"hartbeat_ms": 50}})
 
     assert caught.key == "raft.hartbeat_ms"
@@ -91,7 +90,6 @@ def test_a_misplaced_key_is_refused_with_its_place(change: dict[str, Any], hint:
 
 
 def test_a_typo_inside_a_list_names_the_entry() -> None:
-    """The error contains the index."""
     caught = refusal({**BASE, "namespaces": [{"name": "a", "evicton": "clock"}]})
 
     assert caught.key == "namespaces[0].evicton"
@@ -119,7 +117,6 @@ def test_a_node_that_listens_everywhere_must_advertise_a_host() -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7400", "127.9.9.9:1", "localhost:80", "[::1]:55535"])
 def test_loopback_addresses_are_accepted(address: str) -> None:
-    """This covers every notation."""
     assert from_mapping({**BASE, "address": address}).address == address
 
 
@@ -164,7 +161,6 @@ def test_an_address_is_host_and_port(address: str) -> None:
     ],
 )  # fmt: skip
 def test_a_value_out_of_bounds_is_refused_by_name(change: dict[str, Any], key: str) -> None:
-    """Every error contains the key."""
     assert refusal({**BASE, **change}).key == key
 
 
@@ -208,7 +204,6 @@ def test_more_than_three_nodes_share_the_shards() -> None:
 
 
 def test_every_flat_key_has_its_own_variable() -> None:
-    """No two keys share an environment variable."""
     names = [environment_name(s.name) for s in SETTINGS if "[]" not in s.name]
 
     assert len(names) == len(set(names))

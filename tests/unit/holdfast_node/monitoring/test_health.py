@@ -27,7 +27,6 @@ GOOD = NodeFacts((ReplicaFacts(2, True, ""), ReplicaFacts(3, True, "")), 0, Fals
 
 
 def test_a_node_whose_replicas_all_have_a_quorum_is_ready() -> None:
-    """It is alive and ready, without problems."""
     assert assess(GOOD) == (True, True, ())
 
 

@@ -48,7 +48,6 @@ def samples(traffic: Traffic) -> dict[tuple[str, tuple[str, ...]], float]:
 
 
 def test_every_listed_metric_is_exposed_and_no_other() -> None:
-    """The names on the page are those in METRICS."""
     traffic = Traffic()
     traffic.failed(Reason.BUSY)
     traffic.called("Get", 0.001)
@@ -100,7 +99,6 @@ def test_the_figures_of_many_shards_are_read_in_several_steps() -> None:
 
 
 def test_counters_show_what_was_counted() -> None:
-    """Each has its labels."""
     traffic = Traffic()
     traffic.reads, traffic.writes, traffic.forwarded = 5, 3, 4
     traffic.failed(Reason.NOT_LEADER, 2)

@@ -49,7 +49,7 @@ def test_objects_that_replace_others_do_not_pile_up_for_one_collection(generatio
 def test_the_middle_generation_is_collected_before_it_takes_long(
     generations: list[int], share: float, expected: list[int]
 ) -> None:
-    """share: of MIDDLE_AFTER_S, which a young collection takes."""
+    """`share` is the duration of a young collection, as a fraction of MIDDLE_AFTER_S."""
     garbage = YoungGarbage(lambda: len(generations) * share * MIDDLE_AFTER_S)
 
     for _ in expected:

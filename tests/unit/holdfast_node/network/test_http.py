@@ -134,8 +134,6 @@ def test_every_invalid_request_has_its_status(request_bytes: bytes, status: byte
 
 
 def test_a_broken_request_does_not_stop_the_server() -> None:
-    """The next connection is served."""
-
     async def scenario(port: int) -> bytes:
         answers = b""
         for request in (b"\xff\r\n\r\n", b"half", b"GET /a HTTP/1.0\r\n\r\n"):
@@ -183,8 +181,6 @@ def test_a_stalled_request_loses_its_connection(sent: bytes, monkeypatch) -> Non
 
 
 def test_a_port_in_use_is_named() -> None:
-    """The error contains the address."""
-
     async def scenario(port: int) -> str:
         with pytest.raises(PortInUseError) as caught:
             await HttpServer(PAGES).start("127.0.0.1", port)

@@ -66,7 +66,6 @@ def test_two_directories_have_two_incarnations(tmp_path: Path) -> None:
 
 
 def test_an_empty_directory_needs_init(tmp_path: Path) -> None:
-    """Without it the start is refused."""
     assert "--init" in refusal(tmp_path)
     assert "--init" in refusal(tmp_path / "missing")
 
@@ -113,7 +112,6 @@ def test_the_error_for_a_used_directory_names_the_pid(tmp_path: Path) -> None:
 
 
 def test_a_refused_start_frees_the_lock(tmp_path: Path) -> None:
-    """A correct start can follow."""
     with opened(tmp_path, init=True):
         pass
     refusal(tmp_path, cluster_id="other")

@@ -197,7 +197,6 @@ def test_a_directory_with_foreign_files_is_refused_before_an_id_is_assigned(tmp_
 
 @pytest.mark.usefixtures("impatient")
 def test_an_address_without_a_node_is_reported(tmp_path: Path) -> None:
-    """The message contains the remedy."""
     config = config_of(Cluster(), tmp_path)
     with pytest.raises(JoinRefusedError, match=r"did not answer.*correct --join, or start that node first"):
         asyncio.run(settle(config))

@@ -206,7 +206,6 @@ def test_a_merge_creates_its_target_when_every_source_is_sealed() -> None:
 
 
 def test_an_unsealed_source_serves_again() -> None:
-    """After the Unseal nothing of the merge is left."""
     cluster = Cores(splits=("m",))
     cluster.write(b"a", LOW)
     cluster.told(SealOrder(PLAN, LOW, False, MERGED, ()), LOW)

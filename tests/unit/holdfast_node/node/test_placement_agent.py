@@ -284,7 +284,6 @@ def test_a_proposal_without_an_outcome_is_retried() -> None:
 
 
 def test_an_order_transfers_a_leadership() -> None:
-    """To the node in the order."""
     cluster = Cores()
     leader = cluster.led()
     to = next(node.number for node in cluster.on() if node is not leader)

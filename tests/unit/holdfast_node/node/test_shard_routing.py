@@ -109,7 +109,6 @@ def test_a_transaction_over_two_shards_is_refused_with_both() -> None:
 
 
 def test_a_transaction_inside_one_shard_goes_there() -> None:
-    """All its keys are in that shard."""
     steps = [pb.TxnOperation(key=key, put=pb.Put(value=b"v")) for key in (b"x", b"z")]
 
     assert routing().locate_operation("default", operation(txn=pb.Txn(then=steps))) is HIGH_HERE
@@ -131,7 +130,6 @@ def test_a_single_key_operation_is_located_by_its_key() -> None:
 
 
 def test_only_a_newer_map_replaces_the_map() -> None:
-    """An older one is ignored."""
     router = routing()
     router.replace_map(ShardMap(1, (ALONE,)))
     assert router.map is MAP
@@ -150,7 +148,6 @@ def test_the_live_map_contains_the_leaders_known_here() -> None:
 
 
 def test_an_added_shard_is_found() -> None:
-    """`add` takes effect immediately."""
     router: Routing[RoutableShard] = Routing(MAP)
     assert reason(router.locate("other", b"k")) is Reason.WRONG_SHARD
 

@@ -92,7 +92,6 @@ def test_a_split_by_load_is_refused_for_one_hot_key():
 
 
 def test_neighbours_can_be_given_in_any_order():
-    """The result is the same."""
     world = cluster(3)
     assert planner(world).merge(2, 3) == planner(world).merge(3, 2)
     assert taken(world, planner(world).merge(3, 2)).kind is Kind.MERGE
@@ -168,7 +167,6 @@ def test_a_shard_without_a_majority_cannot_be_changed():
 
 
 def test_a_shard_with_an_open_plan_is_busy():
-    """A second request is refused."""
     world = with_load(middle=b"k")
     taken(world, planner(world).split_middle(2))
 

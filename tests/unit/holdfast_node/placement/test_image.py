@@ -63,7 +63,6 @@ def test_a_restored_state_equals_the_original():
 
 
 def test_an_image_is_a_state_at_one_moment():
-    """Later commands do not change it."""
     state = lived()
     state.sealed = None
     image, before = Image(state), state.digest()

@@ -106,7 +106,6 @@ def test_a_deleted_namespace_leaves_a_valid_map():
 
 
 def test_a_namespace_with_an_open_plan_cannot_be_deleted():
-    """The plan must end first."""
     world = cluster(4)
     world.state.apply(move(world, 2, 1, 2, 4))
     refused = refusal(world.state.apply(c.DeleteNamespace("default")))

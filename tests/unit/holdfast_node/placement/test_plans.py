@@ -86,7 +86,6 @@ def test_a_repeated_or_late_step_changes_nothing():
     [(P.PREPARE, P.RETIRE), (P.PREPARE, P.DONE), (P.PREPARE, P.PREPARE), (P.PREPARE, P.CANCELLED)],
 )
 def test_a_plan_cannot_skip_a_phase(before, after):
-    """Such a step is refused."""
     world = cluster(3)
     plan = started(world, split(world, 2, b"@"))
 
@@ -228,7 +227,6 @@ def test_a_merge_needs_both_shards_on_the_same_nodes():
 
 
 def test_a_merged_shard_covers_both_ranges():
-    """From the start of the first to the end of the second."""
     world = cluster(3)
     go(world, started(world, merge(world, 2, 3)), P.PREPARE, P.SEAL, P.RETIRE, P.DONE)
 

@@ -43,7 +43,6 @@ def test_the_first_map_is_accepted_once():
     ],
 )
 def test_an_inconsistent_first_map_is_refused_completely(bad):
-    """Nothing of it is stored."""
     state = PlacementState()
 
     assert refusal(state.apply(bad)).reason is Reason.INVALID
@@ -72,7 +71,6 @@ def test_a_preview_answers_without_a_change():
 
 
 def test_policies_and_limits_change_one_by_one():
-    """Others stay."""
     state = cluster(3).state
     limits = NO_LIMITS._replace(plans_max=9)
     state.apply(c.SetPlanning(pause=(PlannerRule.MERGE, PlannerRule.DRAIN), limits=limits))

@@ -226,8 +226,6 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_restart_keeps_what_was_written(tmp_path: Path) -> None:
-    """The second process serves all acknowledged writes."""
-
     async def main() -> bytes:
         async with one_node(config_of(tmp_path)) as channel:
             await led(channel, "k")

@@ -177,7 +177,6 @@ def test_a_call_that_expires_before_its_batch_is_listed_with_what_it_waited_for(
 
 
 def test_an_election_is_waited_for() -> None:
-    """While no replica leads, the call is retried."""
     peers = Peers({2: [not_leader(), not_leader(), DONE], 3: [not_leader()]})
 
     assert ask(peers, PUT, shard(9, 2, 3)) == 2

@@ -207,7 +207,6 @@ def test_an_error_comes_back_whole() -> None:
 
 
 def test_a_slow_node_that_lives_is_waited_for() -> None:
-    """A node that answers pings is not given up."""
     peer = Peer(pongs=3)
 
     assert with_peer(peer, put) == 7

@@ -196,7 +196,6 @@ def test_the_largest_catalog_of_a_restore_is_parsed() -> None:
 
 
 def test_frame_limits_are_refused_by_name() -> None:
-    """The error names the field and the limit."""
     many = private.RawStreamRequest(operations=[b""] * (limits.FRAME_OPERATIONS_MAX + 1))
 
     assert convert.frame_problem(limits.FRAME_BYTES_MAX, private.RawStreamRequest()) is None
@@ -214,7 +213,6 @@ def test_frame_limits_are_refused_by_name() -> None:
 
 @pytest.mark.parametrize("session", [b"", b"short", bytes(17)])
 def test_a_session_is_sixteen_bytes(session: bytes) -> None:
-    """Any other length is refused."""
     with pytest.raises(HoldfastError) as caught:
         convert.session_of(pb.Hello(session=session, client="x").SerializeToString())
 
@@ -222,7 +220,6 @@ def test_a_session_is_sixteen_bytes(session: bytes) -> None:
 
 
 def test_the_client_name_of_a_hello_is_limited() -> None:
-    """The error names the field."""
     with pytest.raises(HoldfastError) as long:
         convert.session_of(pb.Hello(session=bytes(16), client="x" * 129).SerializeToString())
 
@@ -258,7 +255,6 @@ def test_a_token_survives_conversion() -> None:
 
 
 def test_an_error_carries_every_hint() -> None:
-    """Each field of an error is transmitted."""
     problem = error(
         Reason.WRONG_SHARD, "m", field="f", retry_after_ms=3, leader="l:1", shards=(SHARD,), applied_index=4,
         oldest_revision=5,

@@ -58,8 +58,6 @@ async def next_with(call: Any, test: Callable[[pb.WatchResponse], bool]) -> pb.W
 
 
 def test_changes_of_the_watched_keys_arrive_in_order(tmp_path: Path) -> None:
-    """A new watch sees later changes of its keys and no others."""
-
     async def scenario(call: Any, stub: Any) -> None:
         await call.write(start(1, b"a"))
         begun = await call.read()
@@ -259,8 +257,6 @@ def test_a_cancelled_watch_delivers_nothing_more(tmp_path: Path) -> None:
 
 
 def test_watches_continue_after_a_half_close(tmp_path: Path) -> None:
-    """The client still receives events."""
-
     async def scenario(call: Any, stub: Any) -> None:
         await call.write(start(1))
         await call.done_writing()

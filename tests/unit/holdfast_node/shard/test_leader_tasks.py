@@ -183,7 +183,6 @@ def test_a_leaders_clock_is_not_held_back_by_its_own_entries() -> None:
 
 
 def test_a_follower_proposes_nothing() -> None:
-    """Only the leader expires keys."""
     leader, follower = Replica1(), Replica1(leading=False)
     leader.put(b"a", ttl_ms=50)
     follower.group.follow(leader.group.log[0])
@@ -431,7 +430,6 @@ def test_keys_that_fell_due_under_a_seal_expire_soon_after_it_is_lifted() -> Non
 
 
 def test_without_a_configured_policy_the_state_keeps_its_own() -> None:
-    """The leader proposes no policy."""
     replica = small()
     replica.shard.want_policy(None)
     replica.turn(0.1)

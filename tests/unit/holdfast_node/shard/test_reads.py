@@ -261,7 +261,6 @@ def test_a_key_that_a_later_group_has_served_is_never_served() -> None:
 
 
 def test_a_session_read_without_a_token_does_not_wait() -> None:
-    """There is nothing that it must see."""
     assert answer_of(read(follower(b"a"), Level.SESSION, get(b"a")))
 
 
@@ -364,7 +363,6 @@ def test_any_is_served_without_a_quorum() -> None:
 
 
 def test_a_stopped_replica_serves_nothing() -> None:
-    """It refuses all levels."""
     replica = follower(b"a")
     replica.group.stopped = "the disk failed"
 
@@ -400,7 +398,6 @@ def test_a_read_sees_the_writes_before_it_in_its_frame(level: Level) -> None:
 
 
 def test_a_read_after_a_failed_write_is_served() -> None:
-    """A refused write does not refuse the reads that follow it."""
     replica = Replica1(leading=False)
     handle, told = after_write(replica)
     assert told[0][0].reason is Reason.NOT_LEADER

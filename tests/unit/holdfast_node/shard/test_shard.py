@@ -33,7 +33,6 @@ def restored(source: Replica1) -> Replica1:
 
 
 def test_a_write_is_applied_and_answered_with_its_index() -> None:
-    """The outcomes of a frame come with the index of their entry."""
     replica = Replica1()
     told = replica.write(put(b"a", sequence=1), put(b"b", sequence=2))
     replica.turn()

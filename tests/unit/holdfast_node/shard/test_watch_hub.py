@@ -474,7 +474,6 @@ def test_a_snapshot_waits_until_the_replica_is_up_to_date(
 
 
 def test_an_empty_snapshot_ends_with_caught_up() -> None:
-    """Even if there are no keys."""
     stage = Stage()
     receiver = stage.watch(or_snapshot=True)
     stage.hub.turn()

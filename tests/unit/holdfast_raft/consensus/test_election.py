@@ -149,14 +149,12 @@ def test_a_message_of_a_leader_ends_the_pre_vote() -> None:
 
 
 def test_a_group_of_one_supports_itself() -> None:
-    """Its own pre-vote is a majority."""
     made = Election(frozenset({1}), 1, TIMING, random.Random(1))
 
     assert made.ask(1.0, 1)
 
 
 def test_a_campaign_has_a_timeout_before_the_next_pre_vote() -> None:
-    """Campaigns do not follow each other without a pause."""
     made = election()
 
     made.campaigned(300.0)

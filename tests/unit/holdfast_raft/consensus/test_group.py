@@ -97,7 +97,6 @@ def test_a_read_never_joins_a_round_of_a_deposed_leader() -> None:
 
 
 def test_a_follower_without_a_leader_refuses_reads_immediately() -> None:
-    """The caller does not wait until its deadline."""
     cluster = Cluster(seed=44)
     leader = cluster.elect()
     cluster.settle()

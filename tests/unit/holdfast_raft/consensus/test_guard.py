@@ -67,7 +67,6 @@ def test_an_append_wholly_below_the_base_confirms_up_to_the_commit_index() -> No
 
 
 def test_a_conflict_with_a_committed_entry_stops_the_replica() -> None:
-    """A committed entry is never overwritten."""
     assert isinstance(check_append(journal_of(1, 1), 3, 2, Append(1, 0, 1, entries(1, 2))), Broken)
 
 
@@ -101,7 +100,6 @@ def test_a_repeated_append_keeps_the_entries_behind_it() -> None:
 def test_the_resulting_log_is_that_of_the_append_entries_rule(
     own: list[int], theirs: list[int], start: int, count: int
 ) -> None:
-    """Carrying out the result gives the same log as Raft's AppendEntries rule on plain lists."""
     start = min(start, len(theirs))
     sent = theirs[start : start + count]
     prev_term = ([0, *theirs])[start]

@@ -36,7 +36,6 @@ def test_created_files_are_preallocated_zeros(disk):
 
 
 def test_creating_an_existing_file_fails(disk):
-    """`create` never changes an existing file."""
     disk.create("x", 10).close()
 
     with pytest.raises(FileExistsError):
@@ -116,7 +115,6 @@ def test_names_are_sorted_and_renames_replace(disk):
 
 
 def test_opening_a_missing_file_fails(disk):
-    """`open` never creates a file."""
     with pytest.raises(FileNotFoundError):
         disk.open("nothing")
 

@@ -26,8 +26,6 @@ def outcomes(prepare: Callable[[SimDisk], object], look: Callable[[SimDisk], obj
 
 
 def test_synced_data_survives_a_power_loss():
-    """Bytes of a synced file in a synced folder are unchanged."""
-
     def prepare(disk: SimDisk) -> None:
         file = disk.create("wal/x", 8)
         file.write_at(2, [b"ab", b"cd"])

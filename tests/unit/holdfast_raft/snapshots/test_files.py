@@ -212,7 +212,6 @@ def test_older_snapshots_are_removed_on_request_only(disk):
 
 
 def test_removing_a_group_removes_only_its_snapshots(disk):
-    """`remove_group` keeps the snapshots of all other groups."""
     store = SnapshotStore(disk)
     write(store)
     other = write(store, group=2)
@@ -236,7 +235,6 @@ def test_a_removed_snapshot_stays_readable_while_it_is_open(disk):
 
 
 def test_chunks_can_be_read_in_any_order(disk):
-    """`chunk(n)` returns the same bytes, whatever was read before."""
     store = SnapshotStore(disk)
     reader = store.open(write(store))
 

@@ -101,13 +101,11 @@ def test_every_kind_of_message_is_covered_here():
 
 @given(st.lists(st.one_of(*NODE_MESSAGES.values()), max_size=5))
 def test_joined_envelopes_contain_all_messages_in_order(said):
-    """decode(join(encode(m))) returns any sequence of messages unchanged."""
     assert decode(b"".join(encode(one) for one in said)) == said
 
 
 @pytest.mark.parametrize("kind", BODIES, ids=lambda kind: kind.__name__)
 def test_a_body_whose_fields_are_all_empty_keeps_its_kind(kind):
-    """A message that contains only zeros is not lost."""
     message = m.RaftMessage(0, 0, zero(kind))
     assert decode(encode(message)) == [message]
 
@@ -116,14 +114,12 @@ def test_a_body_whose_fields_are_all_empty_keeps_its_kind(kind):
     "kind", [kind for kind in NODE_MESSAGES if kind is not m.RaftMessage], ids=lambda kind: kind.__name__
 )
 def test_a_node_message_whose_fields_are_all_empty_keeps_its_kind(kind):
-    """A message of the node that contains only zeros is not lost, either."""
     message = zero(kind)
     assert decode(encode(message)) == [message]
 
 
 @given(st.binary(max_size=60))
 def test_any_bytes_decode_to_messages_or_raise_wire_error(data):
-    """No bytes from a sender lead to another exception."""
     for read in (decode, decode_greeting):
         with contextlib.suppress(WireError):
             read(data)
@@ -187,7 +183,6 @@ def test_a_hello_in_the_middle_is_an_error():
 
 
 def test_a_hello_is_decoded_unchanged():
-    """decode_greeting(encode_hello(h)) == h."""
     assert decode_greeting(encode_hello(HELLO)) == HELLO
 
 

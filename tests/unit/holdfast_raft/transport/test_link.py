@@ -216,8 +216,6 @@ def test_a_killed_peer_is_immediately_reported_as_closed_by_the_peer(victim, tal
 
 
 def test_a_peer_that_restarts_is_connected_again():
-    """The dialler repeats its attempts, and the new link carries messages."""
-
     async def run():
         one, two = Node(1), Node(2)
         await two.listen()

@@ -149,8 +149,6 @@ def test_nothing_is_sent_before_flush():
 
 
 def test_all_messages_of_a_turn_are_one_envelope():
-    """Messages that are queued between two flushes are sent together on their lane."""
-
     async def run():
         async with acceptor() as two, Caller(two.port, epoch=5) as caller:
             await caller.greet()
@@ -322,8 +320,6 @@ def test_a_peer_removed_during_its_handshake_is_not_connected():
 
 
 def test_a_closed_transport_dials_no_new_peers():
-    """This holds for every set of peers."""
-
     async def run():
         one, two = Node(1), Node(2)
         await two.listen()

@@ -149,7 +149,6 @@ def test_an_empty_directory_is_ok(tmp_path):
 
 
 def test_the_read_only_disk_refuses_changes(tmp_path):
-    """It refuses every call that would change a file."""
     disk = ReadOnlyDisk(tmp_path)
 
     for change in (

@@ -194,7 +194,6 @@ def test_a_segment_needs_a_header_if_later_ones_depend_on_it(tmp_path: Path) -> 
 
 
 def test_other_files_are_ignored(tmp_path: Path) -> None:
-    """Files that an administrator put beside the segments have no effect."""
     (tmp_path / "wal").mkdir()
     for name in ("notes.txt", "0000000001.wal.bak", "first.wal", "0000000002"):
         (tmp_path / "wal" / name).write_bytes(b"HFWAL, not")

@@ -17,7 +17,6 @@ def disk(tmp_path: Path) -> UnsyncedDisk:
 
 
 def test_a_new_directory_has_no_groups(disk):
-    """A node that never ran recovers nothing."""
     assert Wal.open(disk, OPTIONS).recovered == {}
 
 
@@ -49,7 +48,6 @@ def test_unsynced_records_are_lost_after_power_loss(disk):
 
 
 def test_a_lower_term_or_a_second_vote_is_an_error(disk):
-    """A term never decreases, and the vote of a term never changes."""
     wal = started(disk)
     wal.set_hard_state(1, 4, None)
     wal.set_hard_state(1, 4, 11)

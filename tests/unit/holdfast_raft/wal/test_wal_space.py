@@ -18,7 +18,6 @@ def disk(tmp_path: Path) -> UnsyncedDisk:
 
 
 def test_a_log_continues_over_segments(disk):
-    """A log that is longer than a segment is recovered completely."""
     wal = started(disk)
     for first in range(6, 106, 10):
         append(wal, 10, first=first)
@@ -437,7 +436,6 @@ def test_other_preallocation_errors_are_raised(disk):
 
 
 def test_the_repr_shows_segments_groups_and_lsns(disk):
-    """On one line."""
     wal = started(disk)
 
     assert repr(wal) == "<Wal segments 1..1, 1 groups, appended to 1, durable to 1>"

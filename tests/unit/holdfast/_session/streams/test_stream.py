@@ -27,8 +27,6 @@ def frames_of(window: int, act) -> list[int]:
 
 
 def test_a_full_window_makes_larger_frames():
-    """Calls wait while no frame may be sent, then share one."""
-
     async def act(node, client):
         node.held = asyncio.Event()
         first = asyncio.ensure_future(client.put("k", "v"))
@@ -198,8 +196,6 @@ def test_a_frame_holds_128_operations_for_each_shard_and_512_in_all(keys, sizes)
 
 
 def test_a_frame_holds_at_most_128_operations():
-    """More than one frame's worth leaves as several, in order."""
-
     async def act(_, client):
         await asyncio.gather(*(client.get("k") for _ in range(5000)))
 
@@ -254,8 +250,6 @@ def test_namespaces_do_not_share_a_frame():
 
 
 def test_a_cancelled_call_is_not_sent():
-    """What its caller gave up before the frame left does not travel."""
-
     async def act(node, client):
         node.held = asyncio.Event()
         first = asyncio.ensure_future(client.put("k", "v"))

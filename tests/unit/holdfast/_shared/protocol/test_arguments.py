@@ -43,7 +43,6 @@ from holdfast.keys import KeyRange
     ],
 )
 def test_a_value_out_of_bounds_names_its_field(act, field):
-    """Each bad argument is an InvalidError that names the field at fault."""
     with pytest.raises(InvalidError) as caught:
         act()
 
@@ -67,7 +66,6 @@ def test_a_time_to_live_has_three_forms():
 
 
 def test_text_is_utf8():
-    """str keys and prefixes are their UTF-8 bytes."""
     assert key_bytes("ä") == "ä".encode()
     assert key_range("a") == KeyRange(b"a", b"b")
     assert key_range() == KeyRange(b"", b"")

@@ -23,7 +23,6 @@ def parsed(kind: bytes) -> pb.Operation:
     st.lists(st.tuples(U64, st.binary(min_size=1, max_size=1024), U64, st.binary(max_size=600)), max_size=4)
 )
 def test_a_joined_frame_is_the_frame_the_classes_would_write(puts):
-    """Operations joined by hand parse to the very message the generated classes build."""
     operations = [wire.operation(s, k, wire.not_after(t), wire.plain_put(v)) for s, k, t, v in puts]
     wanted = pb.StreamRequest(
         namespace="ns",
@@ -41,7 +40,6 @@ def test_a_joined_frame_is_the_frame_the_classes_would_write(puts):
 
 @given(st.integers(0, 2**64 - 1))
 def test_varints_are_protobufs(number):
-    """Every length and number is written as protobuf writes it."""
     written = pb.Operation(sequence=number).SerializeToString()
 
     assert (b"\x08" + wire.varint(number) if number else b"") == written
@@ -88,7 +86,6 @@ def test_the_default_namespace_is_left_out():
     ],
 )
 def test_each_kind_means_what_the_class_means(kind, wanted):
-    """Every kind's bytes are the generated message's, absent fields absent."""
     assert wanted == parsed(kind)
 
 
@@ -139,7 +136,6 @@ def test_a_reason_of_a_newer_server_is_still_an_error():
 
 
 def test_a_token_survives_its_bytes():
-    """Export and import give the same token."""
     token = Token("c", [TokenEntry(b"a", b"m", 7, 3), TokenEntry(b"m", b"z", 5, 100)])
 
     assert token == wire.token_from_bytes(wire.token_bytes(token))
@@ -147,7 +143,6 @@ def test_a_token_survives_its_bytes():
 
 @given(st.binary(max_size=60))
 def test_bytes_that_are_no_token_are_refused(data):
-    """Any bytes are a token or a BadTokenError, nothing else."""
     try:
         token = wire.token_from_bytes(data)
     except BadTokenError:

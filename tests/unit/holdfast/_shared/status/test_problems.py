@@ -62,7 +62,6 @@ NODES = [node(1), node(2), node(3)]
 
 
 def test_a_healthy_cluster_has_no_problems():
-    """All nodes are up, and the shard has a leader and a quorum."""
     assert list(problems_of(NODES, HEALTHY)) == []
 
 

@@ -18,7 +18,6 @@ def full() -> Counts:
 
 
 def test_counts_survive_the_way_through_json() -> None:
-    """Nothing is lost between a process and the bench."""
     received = Counts.from_wire(json.loads(json.dumps(full().wire())))
 
     assert json.dumps(received.wire()) == json.dumps(full().wire())

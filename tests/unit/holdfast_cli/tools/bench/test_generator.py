@@ -86,8 +86,6 @@ def test_reads_use_the_level_of_the_plan() -> None:
 
 
 def test_a_generator_that_is_stopped_first_does_nothing() -> None:
-    """It writes no key and makes no operation."""
-
     async def work() -> list[bytes]:
         client, reported = FakeClient(), Counts()
         generator = Generator(client, plan(rate=100.0, seconds=60.0, warmup_s=60.0), reported.merge)

@@ -15,7 +15,6 @@ from holdfast_node.limits import PEER_PORT_ABOVE
 
 @pytest.mark.parametrize("shards", [1, 2, 3, 7, 36, 37, 256])
 def test_n_shards_have_n_minus_one_ascending_splits(shards):
-    """They are distinct, ascending and not empty."""
     cuts = dev_layout.even_splits(shards)
 
     assert len(cuts) == shards - 1

@@ -29,7 +29,6 @@ def refusal(data: bytes) -> DecodeError:
 
 
 def test_a_put_is_decoded_with_all_its_fields() -> None:
-    """Every field of a put reaches the Op under its own name."""
     data = operation("put", KEY, 7, 99, value=b"v", ttl_ms=10, if_revision=3, return_previous=True)
     op = decode_operation(data)
     assert (op.sequence, op.kind, op.key, op.not_after, op.value) == (7, PUT, KEY, 99, b"v")
@@ -251,7 +250,6 @@ GOOD = st.sampled_from(
 
 @given(GOOD, st.data())
 def test_mutated_operations_raise_nothing_but_decode_error(data: bytes, draw: st.DataObject) -> None:
-    """Decoding any damaged operation gives an Op or a DecodeError."""
     mutable = bytearray(data)
     for _ in range(draw.draw(st.integers(1, 4))):
         mutable[draw.draw(st.integers(0, len(mutable) - 1))] = draw.draw(st.integers(0, 255))
@@ -267,7 +265,6 @@ def test_mutated_operations_raise_nothing_but_decode_error(data: bytes, draw: st
 
 @given(st.binary(max_size=200))
 def test_random_bytes_raise_nothing_but_their_own_error(data: bytes) -> None:
-    """Both decoders accept any bytes and raise only their own error."""
     for decode, expected in ((decode_operation, DecodeError), (decode_entry, UnknownEntryError)):
         with contextlib.suppress(expected):
             decode(data)

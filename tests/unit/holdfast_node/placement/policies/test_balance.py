@@ -94,7 +94,6 @@ def test_nothing_moves_while_reports_are_missing():
 
 
 def test_a_node_with_a_full_disk_gets_no_replicas():
-    """Other nodes get them."""
     world = grown(3, 40, 3)
     world.nodes[4] = NodeLoad(disk_full=True)
     world.run()
@@ -189,7 +188,6 @@ def test_the_leadership_of_a_shard_with_an_open_plan_stays():
 
 
 def test_a_paused_balance_transfers_no_leadership():
-    """The policy is paused as a whole."""
     world = cluster(3, shards=30)
     world.shards = {group: load._replace(leader=1) for group, load in world.shards.items()}
     world.state.apply(c.SetPlanning(pause=(PlannerRule.BALANCE,)))

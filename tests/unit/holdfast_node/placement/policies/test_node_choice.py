@@ -50,7 +50,6 @@ def test_capacity_is_relative_to_the_weight():
 
 
 def test_too_few_nodes_give_no_choice():
-    """There is no partial result."""
     assert filled_up(projected(), (1,), [NODES[1], NODES[2]], 3, HELD) is None
 
 

@@ -36,7 +36,6 @@ def test_lost_replicas_are_replaced_first():
 
 
 def test_an_idle_planner_explains_every_policy():
-    """One line for each policy."""
     found = cluster(3).propose()
 
     assert found.proposals == found.cancels == ()

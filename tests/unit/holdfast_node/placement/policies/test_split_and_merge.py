@@ -35,7 +35,6 @@ def test_a_large_shard_is_split_in_the_middle():
 
 
 def test_a_shard_at_the_limit_is_not_split():
-    """It must be larger than split_bytes."""
     world = cluster(3, shards=1)
     world.shards[2] = world.shards[2]._replace(bytes=256 << 20, middle=b"k")
 

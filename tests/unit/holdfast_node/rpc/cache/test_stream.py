@@ -242,8 +242,6 @@ def test_a_bad_operation_is_refused_by_field(tmp_path: Path, data: bytes, field:
 
 
 def test_an_invalid_operation_does_not_affect_others(tmp_path: Path) -> None:
-    """The valid operations of the frame are carried out."""
-
     async def scenario(call: Any, welcome: pb.Welcome) -> None:
         await stamped(call, welcome)
         strange = pb.Operation(sequence=3, key=b"k", get=pb.Get()).SerializeToString() + b"\xa0\x06\x01"
@@ -422,8 +420,6 @@ def test_a_half_close_does_not_interrupt_the_welcome(tmp_path: Path) -> None:
 
 
 def test_a_node_announces_its_shutdown(tmp_path: Path) -> None:
-    """Clients are informed before their stream ends."""
-
     async def main() -> pb.StreamResponse:
         config = config_of(tmp_path)
         async with grpc.aio.insecure_channel(config.address) as channel:

@@ -385,7 +385,6 @@ def sent_on(
 
 
 def test_a_call_goes_to_the_known_leader() -> None:
-    """No other node receives it."""
     peers = [Peer(1), Peer(2)]
 
     assert sent_on(peers, leader=2).planning.plans_max == 2
@@ -437,7 +436,6 @@ def test_a_join_is_retried_on_other_nodes() -> None:
 
 
 def test_a_refusal_of_the_leader_is_the_answer() -> None:
-    """No other node is asked."""
     peers = [Peer(1, error(Reason.CONDITION_FAILED, "m")), Peer(2)]
 
     with pytest.raises(HoldfastError) as caught:

@@ -28,7 +28,10 @@ from tests.unit.holdfast_node.node.test_node import planned_by_hand
     ],
 )
 def test_noevict_warns_unless_all_logs_have_its_epoch(monkeypatch, levels, program_level, eviction, warns):
-    """levels: as the call begins and ends. A shard may have confirmed before it learned of the second."""
+    """`levels` holds the feature levels at the start and at the end of the call.
+
+    A shard may have confirmed before it learned of the second level.
+    """
     monkeypatch.setattr(placement_agent, "LEVEL_MAX", program_level)
     monkeypatch.setattr(confirmation, "POLL_S", 0)
     cluster = planned_by_hand(level=levels[0])
