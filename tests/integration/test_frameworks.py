@@ -1,4 +1,4 @@
-"""Runs the files of docs/guide/caching.md under real servers, and `make outages` in short."""
+"""Runs the files of docs/guide/caching.md under real servers, and the outage benchmark in short."""
 
 from __future__ import annotations
 
