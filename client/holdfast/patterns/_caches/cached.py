@@ -15,11 +15,10 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from holdfast._shared.protocol.argument_types import invalid, real
-from holdfast._shared.row_json import joined_key
 from holdfast._shared.system import elapsed_ms
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._arguments import Key, Seconds, full_key, listed
+from holdfast.patterns._arguments import Key, Seconds, listed
 from holdfast.patterns._caches import switch, writer
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._caches.writer import Writer
@@ -252,19 +251,8 @@ class Cached(Generic[K, V]):
             )
         return 0
 
-    def _name(self, key: K) -> bytes:
-        """Returns the full key in the cluster.
-
-        Only write-behind rows have tuple keys. Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass
-        two keys.
-        """
-        if isinstance(key, tuple) and len(key) > 1 and self._settings.write_behind:
-            parts = [full_key(b"", part, "a part of the key") for part in key]
-            return full_key(self._settings.prefix, joined_key(parts))
-        return full_key(self._settings.prefix, key)
-
     def _wanted(self, key: K, tags: Iterable[Key] = ()) -> Wanted:
-        name, tags_of = self._name(key), self._settings.tags
+        name, tags_of = self._settings.key_of(key), self._settings.tags
         if tags_of is None and tags == ():
             return Wanted(name, key)
         own = tag_keys.names_of(tags_of(key)) if tags_of else ()
@@ -330,7 +318,7 @@ class Cached(Generic[K, V]):
                 result = await call_in_thread(loader.bound(wanted), self._settings.cleanup)
             if inspect.isawaitable(pending := result):
                 result = await (self._caller().call(lambda: pending) if self._blocks else pending)
-            return loader.values_of(result, wanted, self._settings.prefix)
+            return loader.values_of(result, wanted, self._settings)
         except Exception as problem:
             answer = loader.answer_to(problem, wanted[0].key, self._settings)
             if answer is None or answer is problem:
@@ -396,7 +384,7 @@ class Cached(Generic[K, V]):
     def _row_key(self, key: K, asked: str) -> bytes:
         if not self._settings.write_behind:
             raise invalid(asked, "is for a cache with `write_behind=True`; this one changes no rows")
-        return self._name(key)
+        return self._settings.key_of(key)
 
     async def write(self, key: K, value: V) -> None:
         """Writes a value to the database by calling `store`, and then invalidates the key.
@@ -410,7 +398,7 @@ class Cached(Generic[K, V]):
         if self._settings.write_behind:
             await self.set(key, value)
             return
-        caller, name = self._caller(), self._name(key)
+        caller, name = self._caller(), self._settings.key_of(key)
         if self._store is None:
             raise invalid("store", "is not given: pass it to Cached, or use `writing`")
         source = self._reader.loads_of(caller.cluster).source
@@ -452,7 +440,7 @@ class Cached(Generic[K, V]):
 
     def _scope(self, keys: Iterable[K]) -> Scope:
         prefix = self._settings.prefix
-        return Scope(prefix, frozenset(map(self._name, keys)))
+        return Scope(prefix, frozenset(map(self._settings.key_of, keys)))
 
     async def _invalidate(self, scope: Scope, arguments: Iterable[object] = ()) -> None:
         await self._writer.invalidate(self._writing_caller(), scope, arguments)

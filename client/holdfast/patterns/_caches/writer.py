@@ -195,7 +195,7 @@ class Writer:
                     result = await caller.in_background(
                         self._load_in_time(caller.background, wanted.key, call)
                     )
-                [value] = loader.values_of(result, [wanted], settings.prefix)
+                [value] = loader.values_of(result, [wanted], settings)
         finally:
             caller.soon(lambda: slots.release(holder))
         return value

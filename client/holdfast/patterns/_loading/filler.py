@@ -117,7 +117,7 @@ class Filler:
         wanted = [ticket.wanted for ticket in tickets]
 
         def pack(result: Any) -> None:
-            for ticket, value in zip(tickets, loader.values_of(result, wanted, prefix), strict=True):
+            for ticket, value in zip(tickets, loader.values_of(result, wanted, self._settings), strict=True):
                 ticket.value, ticket.entry, ticket.ttl_ms = self.packer.prepare(
                     ticket.wanted, value, loader.codec, loader.ttl, ticket.tags
                 )
@@ -128,7 +128,7 @@ class Filler:
             pack(result)
             return None
 
-        prefix, cleanup = self._settings.prefix, self._settings.cleanup
+        cleanup = self._settings.cleanup
         call, is_thread = loader.bound(wanted), isinstance(caller, ThreadCaller)
         if is_thread or is_async(loader.function):
             pending = packed(await called_shallow(call) if is_thread else call())

@@ -13,7 +13,6 @@ from holdfast._shared.cached_values import ABSENT
 from holdfast._shared.threads import in_new_thread
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._arguments import full_key
 from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
 from holdfast.patterns._loading.entries import Entry, Wanted
 from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
@@ -151,14 +150,14 @@ class Loader(NamedTuple):
         wrapped.__cause__ = problem
         return wrapped
 
-    def values_of(self, result: Any, wanted: list[Wanted], prefix: bytes) -> list[Any]:
+    def values_of(self, result: Any, wanted: list[Wanted], settings: Settings) -> list[Any]:
         if self.kind != "keys":
             return [result]
         if not isinstance(result, Mapping):
             raise TypeError(
                 f"`load_many` must return a dict from keys to values, not {type(result).__name__}"
             )
-        by_key = {full_key(prefix, name): value for name, value in result.items()}
+        by_key = {settings.key_of(name): value for name, value in result.items()}
         return [by_key.get(each.key) for each in wanted]
 
 

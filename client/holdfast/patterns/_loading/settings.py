@@ -11,7 +11,8 @@ from typing import Any, Final, TypedDict
 from holdfast._shared.cached_values import CLAIM_MS
 from holdfast._shared.protocol.argument_types import flag, invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
-from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, name_of
+from holdfast._shared.row_json import joined_key
+from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
 
 Ttl = Seconds | None | Callable[[Any], Seconds | None]
@@ -121,3 +122,14 @@ class Settings:
         for field, function in (("tags", self.tags), ("cleanup", self.cleanup)):
             if function is not None and not callable(function):
                 raise wrong_type(field, "a function", function)
+
+    def key_of(self, key: object) -> bytes:
+        """Returns the full key in the cluster.
+
+        Only write-behind rows have tuple keys. Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass
+        two keys.
+        """
+        if isinstance(key, tuple) and len(key) > 1 and self.write_behind:
+            parts = [full_key(b"", part, "a part of the key") for part in key]
+            return full_key(self.prefix, joined_key(parts))
+        return full_key(self.prefix, key)

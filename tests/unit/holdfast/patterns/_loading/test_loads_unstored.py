@@ -136,3 +136,16 @@ async def test_a_write_that_is_cancelled_just_as_its_loader_returns_is_not_sent(
 
     assert writing.cancelled()
     assert not await client.get("r/k")
+
+
+@in_loop
+async def test_load_many_may_return_the_tuple_keys_that_it_was_given():
+    client, table = FakeClient(), {(1, "a/b"): "first", (2, "c"): "second"}
+
+    async def load_many(keys):
+        return {key: table[key] for key in keys}
+
+    await client.changes.create("db", stores=True)
+    cache = Cached(client, prefix="r/", ttl=60, load_many=load_many, write_behind=True)
+
+    assert await cache.get_many(list(table)) == ["first", "second"]
