@@ -143,6 +143,7 @@ class Client:
         self._near_hit: Callable[[bytes, int], Reading | None] | None = None
         self._near_devices: Callable[[], Any] | None = None
         self._near_prefixes: tuple[bytes, ...] = ()
+        self._following: dict[str, Any] = {}  # the request of each consumer's running `changes.follow`
         levels = set(Level) - {Level.BOUNDED}
         self._gets: dict[Level, bytes] = {known: wire.get(known) for known in levels}
 

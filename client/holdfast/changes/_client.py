@@ -73,6 +73,7 @@ class _Client(Protocol):
     namespace: str
     timeout_s: float
     _home: HomeLoop
+    _following: dict[str, pb.ChangesTakeRequest]
 
     def _timeout(self, timeout_s: float | None) -> float: ...
 
@@ -98,7 +99,7 @@ class ChangeQueues:
 
     def __init__(self, client: _Client, service: Service) -> None:
         self._client, self._service = client, service
-        self._following: dict[str, pb.ChangesTakeRequest] = {}  # other Takes of this client share its leases
+        self._following = client._following  # other Takes of this client share its leases
 
     # ---- consumers ----
 
