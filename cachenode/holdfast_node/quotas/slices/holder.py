@@ -209,11 +209,13 @@ class SliceHolder:
         group, used, granted = shard.group, shard.state.used(), shard.state.granted()
         for unit in self.units:
             claim = self._claims[unit]
+            # An empty namespace counts as full only if the demand exceeds the limit.
+            wanted = min(claim.lacked + claim.waiting, self._limit[unit] + 1)
             yield SliceReport(
                 shard.entry.group, unit, group.applied_index, used[unit],
                 max(granted[unit], claim.ordered or 0), now - self._last_used[1] > IDLE_AFTER,
                 group.is_leader and shard.state.sealed is None,
-                min(claim.lacked + claim.waiting, self._limit[unit]), claim.needed, self._ticket(unit),
+                wanted, claim.needed, self._ticket(unit),
             )  # fmt: skip
 
     def _ticket(self, unit: int) -> int:

@@ -185,3 +185,10 @@ def test_a_value_larger_than_the_limit_is_refused_and_evicts_nothing(eviction):
     assert cluster.load("a", 1, 11 * SIZE) == {FULL: 1}
     assert "11000 bytes is larger than the namespace's limit of 10000" in cluster.results[0].message
     assert sum(cluster.counts()) == 5
+
+
+@pytest.mark.parametrize(("eviction", "outcomes"), [("noevict", {OK: 10, FULL: 5}), ("clock", {OK: 15})])
+def test_a_first_batch_that_exceeds_the_whole_limit_gets_an_answer(eviction, outcomes):
+    cluster = Limited(("b",), eviction=eviction, max_keys=10)
+
+    assert cluster.load("a", 15) == outcomes
