@@ -197,7 +197,12 @@ class SliceHolder:
         will_grow = (claim.ordered or 0) > state.granted()[unit]
         if state.policy.eviction.evicts or not claim.full_until or will_grow:
             return _NO_ANSWER
-        return replace(refusal, message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
+        used = state.used()[unit]
+        message = state.policy.refusal_text(unit, claim.others + used)
+        reserved = self._limit[unit] - claim.others - max(used, state.granted()[unit])
+        if reserved > 0:
+            message += f". Other shards have reserved {reserved} more {Size._fields[unit]} for their writes"
+        return replace(refusal, message=message)
 
     # ---- the placement leader --------------------------------------------------------------------------
 

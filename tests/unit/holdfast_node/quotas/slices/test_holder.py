@@ -192,3 +192,14 @@ def test_a_first_batch_that_exceeds_the_whole_limit_gets_an_answer(eviction, out
     cluster = Limited(("b",), eviction=eviction, max_keys=10)
 
     assert cluster.load("a", 15) == outcomes
+
+
+def test_a_refusal_below_the_limit_names_what_other_shards_have_reserved():
+    cluster = Limited(("b",), eviction="noevict", max_keys=10)
+
+    assert cluster.load("ab", 20) == {OK: 10, FULL: 30}
+
+    below, at_limit = sorted({result.message for result in cluster.results if result.error})
+    assert "holds 0 keys" in below
+    assert "reserved 10 more keys" in below
+    assert "reserved" not in at_limit
