@@ -161,7 +161,7 @@ def test_the_leader_of_a_sealed_group_sends_no_orders() -> None:
     number = moving(cluster, 4)
     cluster.until(lambda: controller.replica.state.sealed is not None)
     said: list[Any] = []
-    controller._tell = lambda *word: said.append(word)
+    controller._send = lambda *word: said.append(word)
     looked = 0
 
     while controller.replica.is_leader:
