@@ -1,0 +1,93 @@
+# `make site` builds the manual into build/site.
+site_name: Holdfast
+site_description: A consistent cache for the settings of device fleets
+site_dir: build/site
+strict: true
+validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
+not_in_nav: |
+  /internals/
+  /repository/
+hooks: [tests/repo/site_links.py]
+
+theme:
+  name: material
+  font: false  # so that the site loads nothing from other hosts
+  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 4
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # the anchors of GitHub
+
+plugins:
+  - search:
+      separator: '[\s\-,:!=\[\]()"`/]+|\.(?!\d)'
+      pipeline: [stemmer, stopWordFilter, trimmer]
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [client]
+          options:
+            extensions: [tests/repo/site_api.py]
+            filters: ["!^_"]
+            heading_level: 2
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            docstring_section_style: list
+            docstring_options: {warn_missing_types: false}
+
+nav:
+  - Overview: README.md
+  - Start:
+      - Tutorial: start.md
+      - Concepts: concepts.md
+      - Consistency and retries: consistency.md
+  - Clients:
+      - Python: clients/python.md
+      - Go: clients/go.md
+      - Java: clients/java.md
+      - Node.js: clients/node.md
+      - gRPC: clients/grpc.md
+      - HTTP: clients/http.md
+      - Testing: clients/testing.md
+  - Uses:
+      - Devices: guide/devices.md
+      - Firmware and MQTT: guide/firmware.md
+      - Rollouts: guide/rollouts.md
+      - Caching: guide/caching.md
+      - Django: guide/django.md
+      - Locks and rate limits: guide/locks.md
+      - Changes: guide/changes.md
+      - Write-behind: guide/write-behind.md
+      - Importing: guide/importing.md
+  - Operate:
+      - Install: operations/install.md
+      - Kubernetes: operations/kubernetes.md
+      - Security: operations/security.md
+      - Maintenance: operations/maintenance.md
+      - Monitoring: operations/monitoring.md
+      - Runbooks: operations/runbooks.md
+      - Capacity: operations/capacity.md
+      - Measurements: measurements.md
+      - Backup and recovery: operations/backup.md
+      - Regions: operations/regions.md
+      - Upgrade: operations/upgrade.md
+  - Reference:
+      - Command line: reference/cli.md
+      - Configuration: reference/config.md
+      - Errors: reference/errors.md
+      - Metrics: reference/metrics.md
+      - Limits: reference/limits.md
+      - Stream protocol: reference/stream.md
+      - Python API: reference/api.md
+  - Internals: internals/README.md
